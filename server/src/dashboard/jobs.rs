@@ -56,6 +56,8 @@ struct Row {
     success_age_ms: Option<u64>,
     overdue: bool,
     failed: bool,
+    /// Whether the job is running, and is in trouble because of the runs before this one.
+    earlier_failed: bool,
     /// How many runs the job's record has, and how many of them have failed or died.
     runs_kept: usize,
     failures: usize,
@@ -138,9 +140,7 @@ fn table(jobs: &Jobs, filter: &Filter, age: Duration, now: Duration) -> Table {
     if !filter.trouble {
         listed.extend(fine);
     }
-    listed.retain(|job| {
-        contains(job.name.as_str()) || job.last.as_ref().is_some_and(|run| contains(run.owner()))
-    });
+    listed.retain(|job| contains(job.name.as_str()) || job.owners.iter().any(|owner| contains(owner)));
     let (shown, page) = page(&listed, filter.skip);
     let rows = shown.iter().map(|job| row(job, now)).collect();
     Table { rows, page, total, in_trouble, age_ms: millis(age), truncated: jobs.truncated, error: None }
@@ -167,7 +167,8 @@ fn row(job: &Job, now: Duration) -> Row {
         success_age_ms: job.succeeded.map(|time| millis(now.saturating_sub(time))),
         // The metric counts a new job as overdue from its first failure. For people it has only failed, as in `leasehold history`.
         overdue: trouble.overdue && !(trouble.failed && job.is_new(now)),
-        failed: trouble.failed,
+        failed: trouble.failed && !job.is_running,
+        earlier_failed: trouble.failed && job.is_running,
         runs_kept: job.runs_kept,
         failures: job.without_success - usize::from(job.is_running),
         schedule: job.outlook.as_ref().map(|outlook| schedule(outlook, now)),

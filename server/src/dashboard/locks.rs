@@ -2,16 +2,17 @@
 
 use std::cmp::Reverse;
 use std::sync::Arc;
+use std::time::Duration;
 
-use leasehold::remote::wire::millis;
-use leasehold::{ClaimView, Name, QueueView};
-use leasehold_core::kit::listing::census::{self, PoolQueue, State, WAITERS_LISTED};
+use leasehold::remote::wire::Problem;
+use leasehold::{ClaimView, Name, Query, QueueView, ReservationView};
+use leasehold_core::kit::listing::census::{self, PoolQueue, WAITERS_LISTED};
 use serde::Serialize;
 
+use super::claims::{Claim, Read};
 use super::overview::{Filter, Sort};
 use super::paging::{Page, page};
 use crate::access::Principal;
-use crate::http::view::{ListedClaim, wire_claim};
 use crate::service::Service;
 use crate::state::history::Observation;
 use crate::state::load::FULL_READ;
@@ -43,9 +44,11 @@ pub(super) struct Details {
     lock: Option<Lock>,
     /// The error message, if the state of the lock could not be read.
     lock_error: Option<String>,
+    /// Null unless callers wait for any member, because nothing else tells a pool from other locks with a common prefix.
     pool: Option<Lock>,
-    /// The first of the pool's members that are in use.
+    /// The first of the held locks under this name. They are left out if only an ordinary lock of this name is in use.
     members: Vec<Lock>,
+    member_count: usize,
     /// The pool above this name, if it has waiters.
     member_of: Option<Name>,
 }
@@ -65,15 +68,6 @@ struct Lock {
     weight_held: u64,
 }
 
-#[derive(Serialize)]
-struct Claim {
-    #[serde(flatten)]
-    listed: ListedClaim,
-    state: State,
-    /// How long it has held the lock; null unless it was acquired through this replica.
-    held_ms: Option<u64>,
-}
-
 enum Row<'a> {
     Lock(&'a QueueView),
     Pool(&'a PoolQueue),
@@ -85,8 +79,6 @@ pub(super) struct View<'a> {
     pub(super) service: &'a Arc<Service>,
     pub(super) principal: &'a Principal,
     pub(super) observation: &'a Observation,
-    /// The age of the claims' times.
-    pub(super) age_ms: u64,
 }
 
 impl View<'_> {
@@ -107,7 +99,7 @@ impl View<'_> {
         });
         let (shown, page) = page(&rows, filter.skip);
         let describe = |(.., row): &(_, _, Row<'_>)| match row {
-            Row::Lock(queue) => self.lock(queue, 1, 0),
+            Row::Lock(queue) => self.listed(queue, 1, 0),
             Row::Pool(pool) => self.pool(pool.name.as_str(), &pool.waiters, 0),
         };
         Table { totals, locks: shown.iter().map(describe).collect(), page }
@@ -118,38 +110,61 @@ impl View<'_> {
             return Details::default();
         }
         let pools = self.observation.snapshot.census.pools(|member| self.principal.covers(member.as_str()));
-        let callers =
-            pools.iter().find(|pool| pool.name.as_str() == name).map_or(&[][..], |pool| &pool.waiters);
-        let pool = Some(self.pool(name, callers, DETAILS_MAX))
-            .filter(|pool| pool.holder_count + pool.waiter_count > 0);
+        let pool = pools.iter().find(|pool| pool.name.as_str() == name);
+        let pool = pool.map(|pool| self.pool(name, &pool.waiters, DETAILS_MAX));
         let is_above = |pool: &&PoolQueue| {
             name.strip_prefix(pool.name.as_str()).is_some_and(|rest| rest.starts_with('/'))
         };
         // Routes and access rights may cover only the members of a pool, so its own name is no cause for an error.
         let lock = self.open(name).await.or_else(|error| if pool.is_some() { Ok(None) } else { Err(error) });
+        let has_members = pool.is_some() || !matches!(lock, Ok(Some(_)));
+        let members: Vec<_> = self.members(name).take_while(|_| has_members).collect();
         Details {
             lock_error: lock.as_ref().err().cloned(),
             lock: lock.unwrap_or_default(),
             pool,
-            members: self.members(name).take(DETAILS_MAX).map(|member| self.lock(member, 1, 0)).collect(),
+            members: members.iter().take(DETAILS_MAX).map(|member| self.listed(member, 1, 0)).collect(),
+            member_count: members.len(),
             member_of: pools.iter().rfind(is_above).map(|pool| pool.name.clone()),
         }
     }
 
-    /// The details of one lock. If the snapshot lacks the lock, this reads it from the engine before reporting it as free, because
-    /// the snapshot can be old or truncated.
+    /// The details of one lock. This reads it from the engine if the snapshot lacks it, because the snapshot can be old. It also
+    /// does if the snapshot is truncated, because a reservation's worker may then be missing.
     async fn open(&self, name: &str) -> Result<Option<Lock>, String> {
-        let Self { service, principal, observation, .. } = self;
+        let Self { service, principal, observation } = self;
         if !principal.covers(name) {
             return Err("your bearer token does not cover this name".into());
         }
-        if let Some(queue) = observation.queues().find(|queue| queue.name.as_str() == name) {
-            return Ok(Some(self.lock(queue, DETAILS_MAX, DETAILS_MAX)));
+        let listed = observation.queues().find(|queue| queue.name.as_str() == name);
+        if let Some(queue) = listed.filter(|_| !observation.snapshot.truncated) {
+            return Ok(Some(self.listed(queue, DETAILS_MAX, DETAILS_MAX)));
         }
         let name = service.check_name(principal, Right::Read, name).map_err(|problem| problem.detail)?;
-        let (page, _turn) =
-            service.read_lock(&principal.name, &name, FULL_READ).await.map_err(|problem| problem.detail)?;
-        Ok(page.queue(&name).map(|queue| Self { age_ms: 0, ..*self }.lock(&queue, DETAILS_MAX, DETAILS_MAX)))
+        let turn = service
+            .read_turn(&principal.name, Some(&name), FULL_READ)
+            .await
+            .map_err(|problem| problem.detail)?;
+        let (read, service) = (Read::new(service, Duration::ZERO), Arc::clone(service));
+        let began = read.began();
+        let reads = async move {
+            let Some(queue) = service.inspect(Query::exactly(&name)).await?.queue(&name) else {
+                return Ok(None);
+            };
+            let reservations =
+                census::read_reservations(&queue, began, |query| service.inspect(query)).await?;
+            Ok::<_, Problem>(Some((queue, reservations)))
+        };
+        let (found, _turn) = turn.run(reads).await.map_err(|problem| problem.detail)?;
+        let Some((queue, reservations)) = found.map_err(|problem| problem.detail)? else { return Ok(None) };
+        let reservation =
+            |claim: &ClaimView| reservations.iter().find(|view| Some(view.token) == claim.token).cloned();
+        Ok(Some(self.lock(read, &queue, reservation, DETAILS_MAX, DETAILS_MAX)))
+    }
+
+    /// The read that has made the snapshot.
+    fn scan(&self) -> Read<'_> {
+        Read::new(self.service, self.service.env.now().since(self.observation.snapshot.began))
     }
 
     fn members(&self, pool: &str) -> impl Iterator<Item = &QueueView> {
@@ -157,7 +172,21 @@ impl View<'_> {
         members.filter(|member| self.principal.covers(member.name.as_str()))
     }
 
-    fn lock(&self, queue: &QueueView, holders_max: usize, waiters_max: usize) -> Lock {
+    /// A lock of the snapshot.
+    fn listed(&self, queue: &QueueView, holders_max: usize, waiters_max: usize) -> Lock {
+        let (queues, scan) = (&self.observation.snapshot.queues, self.scan());
+        let reservation = |claim: &ClaimView| census::reservation(queues, queue, claim, scan.began());
+        self.lock(scan, queue, reservation, holders_max, waiters_max)
+    }
+
+    fn lock(
+        &self,
+        read: Read<'_>,
+        queue: &QueueView,
+        reservation: impl Fn(&ClaimView) -> Option<ReservationView>,
+        holders_max: usize,
+        waiters_max: usize,
+    ) -> Lock {
         let Self { service, observation, .. } = self;
         let census = &observation.snapshot.census;
         let is_standby = census.is_standby(&queue.name);
@@ -167,13 +196,14 @@ impl View<'_> {
         } else {
             Vec::new()
         };
-        let queued = census.waiters(queue).map(|claim| self.claim(claim, false));
-        let backlog = backlog.iter().map(|claim| Self { age_ms: 0, ..*self }.claim(claim, false));
+        let queued = census.waiters(queue).map(|claim| read.waiter(claim));
+        let backlog = backlog.iter().map(|claim| Read::new(service, Duration::ZERO).waiter(claim));
+        let holder = |claim| read.holder(&queue.name, claim, is_standby, reservation(claim));
         Lock {
             name: queue.name.to_string(),
             is_pool: false,
             capacity: queue.capacity,
-            holders: holders().take(holders_max).map(|claim| self.claim(claim, is_standby)).collect(),
+            holders: holders().take(holders_max).map(holder).collect(),
             waiters: queued.chain(backlog).take(waiters_max).collect(),
             holder_count: holders().count(),
             waiter_count: observation.waiters(queue),
@@ -187,22 +217,11 @@ impl View<'_> {
         Lock {
             name: name.into(),
             is_pool: true,
-            waiters: waiters.iter().take(waiters_max).map(|claim| self.claim(claim, false)).collect(),
+            waiters: waiters.iter().take(waiters_max).map(|claim| self.scan().waiter(claim)).collect(),
             holder_count: self.members(name).count(),
             waiter_count: waiters.len(),
             may_have_more_waiters: waiters.len() >= WAITERS_LISTED,
             ..Lock::default()
         }
-    }
-
-    fn claim(&self, claim: &ClaimView, is_standby: bool) -> Claim {
-        let mut listed = wire_claim(claim);
-        let fields = &mut listed.fields;
-        fields.age_ms = fields.age_ms.map(|age| age.saturating_add(self.age_ms));
-        fields.ttl_left_ms = fields.ttl_left_ms.map(|left| left.saturating_sub(self.age_ms));
-        fields.payload = claim.meta.text().map(str::to_owned);
-        let held_since = self.service.claims.held_since(claim.id).filter(|_| claim.is_held());
-        let held_ms = held_since.map(|since| millis(self.service.env.now().since(since)));
-        Claim { listed, state: State::of(claim, is_standby), held_ms }
     }
 }

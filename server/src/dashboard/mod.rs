@@ -1,6 +1,7 @@
 //! The dashboard at `/`. The static files in `page/` need no bearer token; they fetch their data from [`overview`] and the API.
 //! [`locks`] and [`jobs`] build the overview's tables.
 
+mod claims;
 mod jobs;
 mod locks;
 mod overview;

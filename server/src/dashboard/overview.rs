@@ -27,7 +27,7 @@ pub(super) struct Filter {
     pub(super) sort: Sort,
     /// Lists only the locks that have waiters.
     pub(super) contended: bool,
-    /// Lists only the jobs whose name or last host contains this.
+    /// Lists only the jobs that have this in their name, or in the host of a recorded run.
     pub(super) search: String,
     /// Lists only the jobs that are overdue or have failed.
     pub(super) trouble: bool,
@@ -79,7 +79,7 @@ pub(super) async fn overview(
     let now = service.env.now();
     let age_ms = millis(now.since(observation.snapshot.began));
     let wanted = |name: &Name| name.as_str().starts_with(&filter.prefix) && principal.covers(name.as_str());
-    let view = locks::View { service: &service, principal: &principal, observation: &observation, age_ms };
+    let view = locks::View { service: &service, principal: &principal, observation: &observation };
     let overview = Overview {
         details: view.details(&filter.lock).await,
         locks: view.table(&filter, &wanted),

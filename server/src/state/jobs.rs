@@ -1,6 +1,6 @@
 //! The state of jobs, for the metrics and the dashboard.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
@@ -41,6 +41,8 @@ pub(crate) struct Job {
     /// How many runs the record has, and how many of them have not succeeded.
     pub(crate) runs_kept: usize,
     pub(crate) without_success: usize,
+    /// The owners of the recorded runs.
+    pub(crate) owners: BTreeSet<Box<str>>,
     pub(crate) period: Option<Duration>,
     /// When the last successful run ended, as a time since the Unix epoch.
     pub(crate) succeeded: Option<Duration>,
@@ -119,6 +121,7 @@ impl Job {
             checked: Moment::BOOT,
             runs_kept: history.runs().len(),
             without_success: history.runs().iter().filter(|run| !run.is_success()).count(),
+            owners: history.runs().iter().map(|run| run.owner().into()).collect(),
             period: history.last_scheduled().and_then(Run::period),
             succeeded: history
                 .last_success()

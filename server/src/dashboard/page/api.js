@@ -11,11 +11,18 @@ export const bearer = {
   clear: () => sessionStorage.removeItem(STORAGE_KEY),
 };
 
+/** The URL with which the command and the libraries reach this service. */
+export function engineUrl() {
+  const { protocol, hostname, port, pathname } = new URL(".", location);
+  const [scheme, usualPort] = protocol === "https:" ? ["leaseholds", 443] : ["leasehold", 80];
+  return `${scheme}://${hostname}:${port || usualPort}${pathname.slice(0, -1)}${bearer.get() ? "?token_file=FILE" : ""}`;
+}
+
 /** A failed request. `status` is 0 unless the service itself has answered. */
 export class Problem extends Error {
-  constructor({ detail, status = 0, outcome = "unknown" }, isOnlyListing = false) {
+  constructor({ detail, code, status = 0, outcome = "unknown" }, isOnlyListing = false) {
     super(detail);
-    Object.assign(this, { status, outcome, isOnlyListing });
+    Object.assign(this, { code, status, outcome, isOnlyListing });
   }
 }
 

@@ -1,10 +1,10 @@
 // The page's state: signing in, polling, and what the controls do.
 
-import { bearer, request } from "./api.js";
+import { bearer, engineUrl, request } from "./api.js";
 import { showChart } from "./chart.js";
 import { byId, setText } from "./dom.js";
 import { showEngine } from "./engine.js";
-import { number, timeOfDay } from "./format.js";
+import { command, number, timeOfDay } from "./format.js";
 import { showJobDetails, showJobs } from "./jobs.js";
 import { showLockDetails, showLocks, showTimers } from "./locks.js";
 import * as view from "./view.js";
@@ -43,8 +43,10 @@ async function fetchAnswers(query) {
 
 /** The page of the table that is visible. */
 const pageOf = (answer) => (view.tab() === "jobs" ? answer.jobs : answer).page;
-/** The parameters that choose the rows of the tables. */
-const listOf = (query) => String([...query].filter(([key]) => key !== "lock" && key !== "job"));
+/** For each table, the parameters that choose its rows. */
+const LISTS = { locks: ["prefix", "contended", "sort", "skip"], jobs: ["search", "trouble", "skip"] };
+/** Whether the visible table has other rows for `query` than those of the latest answer. */
+const isOtherList = (query) => LISTS[view.tab()].some((key) => overview.query.get(key) !== query.get(key));
 
 async function poll(mine) {
   const answer = await fetchAnswers(view.filters()).catch((error) => error);
@@ -54,7 +56,7 @@ async function poll(mine) {
   if (!problem && answer.query.has("skip") && pageOf(answer).shown === 0) return change({ skip: pageOf(answer).previous });
   schedule(POLL_MS);
   if (!problem) {
-    const isNewList = !overview || listOf(overview.query) !== listOf(answer.query);
+    const isNewList = !overview || isOtherList(answer.query);
     overview = answer;
     showOverview(isNewList);
   }
@@ -77,6 +79,8 @@ function showOverview(isNewList) {
   showPage("", overview.page);
   showPage("job-", jobs.page);
   setText(byId("empty"), locks.length ? "" : whyEmpty(query, scope));
+  byId("example").hidden = locks.length > 0 || query.has("prefix") || query.has("contended") || overview.truncated;
+  setText(byId("example-command"), command("leasehold", "run", "--engine", engineUrl(), `${info.prefixes[0]}demo`, "--", "sleep", "60"));
   byId("by-name").ariaSort = query.has("sort") ? "ascending" : null;
   byId("by-waiters").ariaSort = query.has("sort") ? null : "descending";
   byId("truncated").hidden = !overview.truncated;
@@ -119,10 +123,12 @@ function showDetails(state) {
   if (!kind) return;
   const [name, unknown] = [query.get(kind), whyUnknown(kind, query.get(kind), state)];
   setText(byId("details-name"), name);
-  byId("details-lock").hidden = kind !== "lock" || !!unknown;
-  byId("details-job").hidden = kind !== "job" || !!unknown;
-  const show = () => (kind === "job" ? showJobDetails(overview.job) : showLockDetails(overview, info.rights.includes("admin")));
-  setText(byId("details-summary"), unknown ?? show());
+  // Routes and access rights may cover the locks under a name, but not that name.
+  const hasData = !unknown || (overview?.query.get("lock") === name && overview.member_count > 0);
+  byId("details-lock").hidden = kind !== "lock" || !hasData;
+  byId("details-job").hidden = kind !== "job" || !hasData;
+  const summary = hasData && (kind === "job" ? showJobDetails(overview.job) : showLockDetails(overview, info.rights.includes("admin")));
+  setText(byId("details-summary"), unknown ?? (summary || "This lock is free."));
 }
 
 /** The page's state, its label, and the reason if the data is not live. */
@@ -148,6 +154,8 @@ function showStatus() {
   document.body.dataset.state = state;
   setText(byId("status"), label);
   for (const notice of document.querySelectorAll(".problem")) setText(notice, reason);
+  // The rows of an earlier filter stay only for the moment that a live service takes to answer.
+  document.body.classList.toggle("other-rows", !!overview && state !== "live" && isOtherList(view.filters()));
   if (byId("details").open) showDetails(state);
   // Stale times stop updating, because the holders may have renewed.
   if (overview) showTimers(state === "live" ? performance.now() - overview.received : 0);
@@ -177,7 +185,9 @@ function showView() {
   // The previous answer may be about other details, or about these as they were some time ago.
   for (const kind of ["lock", "job"]) overview?.query.delete(kind);
   if (!hasDetails()) byId("details").close();
-  else if (!byId("details").open) byId("details").showModal();
+  // The button that has led from other details to these is about to be hidden.
+  else if (byId("details").open) byId("details-close").focus();
+  else byId("details").showModal();
   showStatus();
   schedule(0);
 }

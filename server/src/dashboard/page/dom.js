@@ -18,13 +18,30 @@ export function setText(node, value) {
   return node;
 }
 
-/** Sets a text of which a narrow column cuts the middle, because names and owners often differ only at their end. */
-export function setLongText(node, value, tailLength) {
+/** Sets a sentence that has a user's `text` in place of `%`. That text keeps its own direction. */
+export function setSentence(node, pattern, text) {
+  const [before, after] = pattern.split("%");
+  if (after === undefined) return setText(node, pattern);
+  if (node.textContent !== before + printable(text) + after) node.replaceChildren(before, element("bdi", "", text), after);
+  return node;
+}
+
+const RIGHT_TO_LEFT = /[\u0590-\u08ff\ufb1d-\ufdff\ufe70-\ufefc\u{10800}-\u{10fff}\u{1e800}-\u{1efff}]/u;
+/** A shorter head leaves no room for an ellipsis. */
+const HEAD_MIN = 8;
+
+/**
+ * Sets a text on one line, which a narrow column cuts with an ellipsis. Up to `tailLength` ASCII characters at its end stay visible,
+ * because names and owners often differ only there. Right-to-left text is cut at its end, because splitting it would reorder it.
+ */
+export function setLongText(node, value, tailLength = 0) {
   const text = printable(value);
-  if (node.textContent === text) return;
-  const characters = [...new Intl.Segmenter().segment(text)].map(({ segment }) => segment);
-  const [head, tail] = [characters.slice(0, -tailLength), characters.slice(-tailLength)];
-  node.replaceChildren(element("span", "head", head.join("")), element("span", "tail", tail.join("")));
+  if (node.title === text) return;
+  const line = text.replace(/[\t\n]/g, " ");
+  const [tail] = RIGHT_TO_LEFT.test(line) ? [""] : line.slice(HEAD_MIN).match(`[ -~]{0,${tailLength}}$`);
+  const head = element("span", "head", line.slice(0, line.length - tail.length));
+  head.dir = "auto";
+  node.replaceChildren(head, element("span", "tail", tail));
   node.title = text;
 }
 

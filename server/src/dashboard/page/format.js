@@ -1,4 +1,4 @@
-// Numbers and times as text.
+// Numbers, times and commands as text.
 
 export const UNKNOWN = "–";
 
@@ -6,6 +6,9 @@ export const number = (value) => value.toLocaleString("en");
 
 /** Such as "1 waiter" or "2 waiters". */
 export const count = (value, noun) => `${number(value)} ${noun}${value === 1 ? "" : "s"}`;
+
+/** A command for a POSIX shell. */
+export const command = (...words) => words.map((word) => (/^[\w:/.-]+$/.test(word) ? word : `'${word.replaceAll("'", "'\\''")}'`)).join(" ");
 
 /** The two largest units of a duration, rounded down to seconds. */
 export function duration(ms) {
@@ -32,5 +35,8 @@ export function dateAndTime(epochMs) {
   return date === today ? timeOfDay(epochMs) : `${date} ${timeOfDay(epochMs)}`;
 }
 
-/** The minute by which `ms` from now will have passed. Seconds would vary with each request's latency. */
-export const until = (ms) => dateAndTime(Math.ceil((Date.now() + ms) / 60_000) * 60_000).slice(0, -3);
+/** A listed end is early by as long as the listing took, so an end at 17:00 arrives as a moment before that. */
+const EARLY_MS = 10_000;
+
+/** The minute in which a hold ends. Seconds would vary with each listing. */
+export const until = ({ epoch_ms, at_most }) => dateAndTime(epoch_ms + EARLY_MS).slice(0, -3) + (at_most ? " at the latest" : "");

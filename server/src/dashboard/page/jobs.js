@@ -12,19 +12,21 @@ const rule = ({ schedule, period_ms }) => (schedule ? `${schedule.expression} ${
 const due = ({ schedule }) => schedule && `next in ${duration(schedule.due_in_ms)}`;
 const missed = ({ schedule }) => (schedule?.missed ? `${number(schedule.missed)}${schedule.truncated ? "+" : ""} missed` : "");
 const trouble = ({ overdue, failed }) => (overdue ? "overdue" : failed ? "failed" : "");
+const earlier = ({ earlier_failed }) => (earlier_failed ? "earlier runs failed" : "");
 
 function fillRow(row, job) {
   const { name, success_age_ms, failures, runs_kept, last } = job;
   const field = (name) => row.querySelector(`.${name}`);
   const set = (name, text) => setText(field(name), text);
-  setLongText(field("name"), name, 20);
+  setLongText(field("name"), name, 12);
   set("overdue", trouble(job));
+  set("earlier", earlier(job));
   set("missed", missed(job));
   set("failures", failures && runs_kept > 1 ? `${number(failures)} of ${count(runs_kept, "run")} failed` : "");
   field("name").dataset.job = field("failures").dataset.job = name;
   set("rule", rule(job) ?? UNKNOWN).title = rule(job) ?? "";
   set("due", due(job) ?? "");
-  setLongText(field("owner"), last?.owner ?? UNKNOWN, 12);
+  setLongText(field("owner"), last?.owner ?? UNKNOWN, 8);
   set("started", last ? ago(last.age_ms) : UNKNOWN);
   set("took", last?.duration_ms == null ? UNKNOWN : limit(last.duration_ms));
   // The details have the package of an exception's type.
@@ -59,5 +61,5 @@ export function showJobDetails(job) {
   byId("job-lock").dataset.lock = job.name;
   syncList(byId("runs"), "run-item", job.runs, (run) => `${run.token} ${run.start_ms}`, fillRun);
   if (!job.runs.length) return "This job has no recorded runs.";
-  return [trouble(job), rule(job), due(job), missed(job), count(job.runs.length, "recorded run")].filter(Boolean).join(", ");
+  return [trouble(job), earlier(job), rule(job), due(job), missed(job), count(job.runs.length, "recorded run")].filter(Boolean).join(", ");
 }

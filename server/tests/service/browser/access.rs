@@ -7,13 +7,6 @@ use serde_json::{Value, json};
 use super::{Guarded, Page, TTL_MS, Waiters, hold, release};
 use crate::support::{Http, Service};
 
-impl Page {
-    fn sign_in(&self, bearer: &str) {
-        self.wait_for("document.activeElement.id", "bearer");
-        self.press(&format!("{bearer}{ENTER}"));
-    }
-}
-
 async fn renewal_status(http: &Http, name: &str, held: &Value) -> u16 {
     let renewal = json!({"name": name, "key": held["key"], "token": held["token"], "ttl_ms": TTL_MS});
     http.post("/v1/renew", renewal).await.status
@@ -54,7 +47,11 @@ async fn reader_sees_only_its_prefix_and_no_unlock_button() {
     );
     page.press(ESCAPE);
     page.wait_for("location.hash", "#prefix=bank%2F");
-    page.eval("location.hash = ''");
+    page.eval("location.hash = 'lock=shop'");
+    page.shows("#members .name", &["shop/1"]);
+    page.shows_match("#details-summary", "^The state of this lock is unknown");
+    page.press(ESCAPE);
+    page.wait_for("location.hash", "");
     page.shows("#locks .name", &["shop/1"]);
     page.click("#sign-out");
     page.shows("#status, #locks .name", &["Signed out"]);
@@ -132,6 +129,13 @@ async fn a_late_confirmation_does_not_unlock_the_next_holder() {
     page.press(DOWN);
     page.shows("#unlock-confirm", &["Force unlock"]);
     page.click("#unlock-confirm");
-    page.shows_match("#unlock-result", "^Nothing was changed");
+    let late = "Nothing was changed. This hold had already ended";
+    page.shows("#unlock-result", &[&format!("{late}, and the lock has another holder.")]);
     assert_eq!(renewal_status(http, "job", &second).await, 200);
+
+    page.click("#unlock-cancel");
+    page.click("#holders .unlock");
+    release(http, "job", &second).await;
+    page.click("#unlock-confirm");
+    page.shows("#unlock-result", &[&format!("{late}.")]);
 }

@@ -1,10 +1,13 @@
 //! The dashboard. The tests in `routes` and `engines` need no browser.
 
 mod access;
+mod deployments;
 mod engines;
 mod page;
+mod reservations;
 mod routes;
 mod screenshot;
+mod text;
 mod views;
 
 use std::ops::Deref;
@@ -114,13 +117,28 @@ impl Page {
     }
 
     fn at(url: &str) -> Self {
-        let browser = Browser::start().unwrap();
-        browser.devtools(
-            "Emulation.setDeviceMetricsOverride",
-            json!({"width": 1280, "height": 800, "deviceScaleFactor": 1, "mobile": false}),
-        );
-        browser.open(url);
-        Self(browser)
+        let page = Self(Browser::start().unwrap());
+        page.resize(1280, 800);
+        page.open(url);
+        page
+    }
+
+    fn resize(&self, width: u32, height: u32) {
+        let screen = json!({"width": width, "height": height, "deviceScaleFactor": 1, "mobile": false});
+        self.devtools("Emulation.setDeviceMetricsOverride", screen);
+    }
+
+    fn sign_in(&self, bearer: &str) {
+        self.wait_for("document.activeElement.id", "bearer");
+        self.press(&format!("{bearer}{}", key::ENTER));
+    }
+
+    /// Opens the dialog that ends the first hold of this lock, once that has the expected owner.
+    #[track_caller]
+    fn begin_unlock(&self, name: &str, owner: &str) {
+        self.eval(&format!("location.hash = 'lock={name}'"));
+        self.shows("#details-name, #holders li:first-child .owner", &[name, owner]);
+        self.click("#holders .unlock");
     }
 
     /// Waits until the visible elements that match a selector have exactly these texts.
@@ -134,6 +152,14 @@ impl Page {
     fn shows_match(&self, selector: &str, pattern: &str) {
         let texts = texts(selector);
         self.wait_for(&format!("{texts}.some(text => /{pattern}/.test(text)) || {texts}"), true);
+    }
+
+    /// Waits until the first element that matches is on the screen as a whole, with its whole text.
+    #[track_caller]
+    fn has_in_view(&self, selector: &str) {
+        let check = "node => { const box = node?.getBoundingClientRect(); return !!box && box.height > 0 && box.top >= 0 \
+                     && box.bottom <= innerHeight && box.right <= innerWidth && node.scrollWidth <= node.clientWidth }";
+        self.wait_for(&format!("({check})(document.querySelector({}))", json!(selector)), true);
     }
 
     fn has_focus(&self, selector: &str) -> bool {

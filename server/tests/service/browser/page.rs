@@ -1,25 +1,36 @@
 //! What the page shows.
 
-use std::net::SocketAddr;
-
-use leasehold_testkit::browser::key;
-use leasehold_testkit::mock::{HttpMock, response};
+use leasehold_testkit::browser::{Browser, key};
 use leasehold_testkit::redis::Redis;
 use serde_json::json;
 
 use super::{Page, Waiters, hold, hold_many, release, texts};
-use crate::support::{Http, Service, eventually};
+use crate::support::{Service, eventually};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a browser"]
 async fn table_updates_keep_focus_and_selection() {
-    let service = Service::start().await;
-    let (http, page, mut waiters) = (&service.http, Page::of(&service), Waiters::default());
+    let (service, page) = (Service::start().await, Page::at("about:blank"));
+    follow_locks(&service, &page).await;
+    page.assert_clean();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a browser"]
+async fn table_updates_keep_focus_and_selection_in_firefox() {
+    follow_locks(&Service::start().await, &Page(Browser::firefox().unwrap())).await;
+}
+
+async fn follow_locks(service: &Service, page: &Page) {
+    let (http, mut waiters) = (&service.http, Waiters::default());
+    page.open(&format!("http://{}/", service.address));
     page.shows("#empty, #status", &["Live", "No lock is held."]);
+    let example = format!("leasehold run --engine leasehold://{} demo -- sleep 60", service.address);
+    page.shows("#example code", &[&example]);
     page.shows_match("#guarantees dd", "One machine's disk");
 
     let held = hold(http, "report", json!({"owner": "ann"})).await;
-    page.shows("#locks .name, #locks .owner, #locks .token", &["report", "ann", &held["token"].to_string()]);
+    page.shows("#locks :is(.name, .owner, .token), #example", &["report", "ann", &held["token"].to_string()]);
     page.shows_match("#locks .left", r"^4\dm \d+s$");
     let left = texts("#locks .left");
     page.wait_for(&format!("{left}[0] !== {}[0]", page.eval(&left)), true);
@@ -38,7 +49,10 @@ async fn table_updates_keep_focus_and_selection() {
 
     release(http, "report", &held).await;
     page.shows("#locks .owner", &["bob", "anonymous"]);
-    page.assert_clean();
+    page.begin_unlock("report", "bob");
+    page.click("#unlock-confirm");
+    page.shows_match("#unlock-result", "^Revoked");
+    page.shows("#holders .state", &["ending"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,7 +91,7 @@ async fn names_owners_and_payloads_are_not_rendered_as_html() {
     hold(&service.http, &name, json!({"owner": owner, "payload": payload})).await;
     let (name, owner) = (name.replace('\u{202e}', "<U+202E>"), owner.replace('\u{1b}', "<U+001B>"));
     let page = Page::of(&service);
-    page.shows("#locks .name, #locks .owner", &[&name, &owner]);
+    page.shows("#locks .name, #locks .owner", &[&name, &owner.replace('\n', " ")]);
     assert!(page.eval("document.querySelector('#locks tr').offsetHeight").as_u64() < Some(50));
     page.click("#locks .name");
     page.shows("#details .text", &[&name, &owner, &payload]);
@@ -200,8 +214,7 @@ async fn holders_and_waiters_fit_a_narrow_screen() {
                    !node.checkVisibility() || node.getBoundingClientRect().right > innerWidth \
                    || node.scrollWidth > node.clientWidth).map(node => node.className || node.tagName)";
     for width in [320, 390, 800] {
-        let screen = json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false});
-        page.devtools("Emulation.setDeviceMetricsOverride", screen);
+        page.resize(width, 800);
         page.shows("#locks .owner", &["checkout-5:311"]);
         page.wait_for(cut_off, json!([]));
     }
@@ -252,37 +265,12 @@ async fn polling_pauses_in_a_hidden_tab() {
     page.shows("#status, #locks .name", &["Live", "job"]);
 }
 
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "long: needs a browser"]
-async fn the_page_works_under_the_path_prefix_of_a_proxy() {
-    let service = Service::start().await;
-    hold(&service.http, "job", json!({})).await;
-    let page = Page::at(&format!("http://{}/tools/locks/", proxy(&service.http, "/tools/locks")));
-    page.shows("#locks .name", &["job"]);
-    page.assert_clean();
-}
-
 /// Starts a Redis server that evicts keys, and returns a URL with which the engine only warns of that.
 fn evicting_redis() -> (Redis, String) {
     let builder = Redis::builder().option("maxmemory", "100mb").option("maxmemory-policy", "allkeys-lru");
     let redis = builder.start().unwrap();
     let url = format!("{}?allow_eviction=true", redis.url());
     (redis, url)
-}
-
-/// Starts a proxy that forwards the GET requests under `prefix`.
-fn proxy(http: &Http, prefix: &'static str) -> SocketAddr {
-    let http = http.clone();
-    let proxy = HttpMock::start_async(move |request| {
-        let (http, uri) = (http.clone(), request.uri().to_string());
-        async move {
-            let answer = http.get(uri.strip_prefix(prefix).unwrap_or("/outside-the-prefix")).await;
-            let mut response = response(answer.status, answer.text);
-            *response.headers_mut() = answer.headers;
-            Some(response)
-        }
-    });
-    proxy.addr()
 }
 
 #[tokio::test(flavor = "multi_thread")]

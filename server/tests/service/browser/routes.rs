@@ -140,6 +140,14 @@ async fn a_pool_is_shown_to_a_principal_that_may_read_only_its_members() {
 }
 
 #[tokio::test]
+async fn locks_with_a_common_prefix_are_no_pool() {
+    let service = Service::start().await;
+    hold(&service.http, "deploy/migrate", json!({})).await;
+    let seen = overview_with(&service.http, "lock=deploy", [1, 1, 0, 0]).await;
+    assert_eq!(json!([seen["lock"], seen["pool"], seen["member_count"]]), json!([null, null, 1]));
+}
+
+#[tokio::test]
 async fn times_are_corrected_for_the_age_of_the_snapshot() {
     let service = Service::start().await;
     hold(&service.http, "job", json!({})).await;

@@ -1,28 +1,12 @@
-//! Pools, reservations and jobs on the page, and finding one's way among many of them.
-
-use std::time::Duration;
+//! Pools and jobs on the page, and finding one's way among many of them.
 
 use leasehold::job::End;
+use leasehold_testkit::browser::key;
 use serde_json::json;
 
 use super::engines::{begin, connect};
 use super::{Page, Waiters, hold, hold_many, release};
 use crate::support::Service;
-
-impl Page {
-    fn use_phone(&self) {
-        let screen = json!({"width": 360, "height": 700, "deviceScaleFactor": 1, "mobile": false});
-        self.devtools("Emulation.setDeviceMetricsOverride", screen);
-    }
-
-    /// Waits until the first element that matches is on the screen as a whole, with its whole text.
-    #[track_caller]
-    fn has_in_view(&self, selector: &str) {
-        let check = "node => { const box = node?.getBoundingClientRect(); return !!box && box.height > 0 && box.top >= 0 \
-                     && box.bottom <= innerHeight && box.right <= innerWidth && node.scrollWidth <= node.clientWidth }";
-        self.wait_for(&format!("({check})(document.querySelector({}))", json!(selector)), true);
-    }
-}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a browser"]
@@ -39,7 +23,7 @@ async fn jobs_have_a_view_with_search_pages_and_runs() {
         guard.release().await.unwrap();
     }
     let page = Page::of(&service);
-    page.use_phone();
+    page.resize(360, 700);
     page.shows("#total-trouble", &["1"]);
     page.click("#job-total a");
     page.shows(
@@ -75,7 +59,8 @@ async fn a_pool_shows_its_members_and_its_callers() {
     let url = format!("leasehold://{}", service.address);
     hold_many(&service.http, 1, (0..8).map(|member| format!("gpu/{member}"))).await;
     let page = Page::at(&format!("http://{}/#lock=gpu", service.address));
-    page.shows("#details-summary", &["8 members in use, 0 waiters"]);
+    page.shows("#details-summary, #details h3", &["This lock is free.", "Locks under this name"]);
+    page.shows_match("#members .name", "^gpu.7$");
     let pool = connect(&url, "caller").await.pool("gpu", 0..8).unwrap();
     let _caller = tokio::spawn(async move { drop(pool.lock().await) });
     page.shows(
@@ -87,6 +72,7 @@ async fn a_pool_shows_its_members_and_its_callers() {
         "#details-name, #details-summary, #details-pool .name",
         &["gpu/0", "1 holder, 0 waiters", "gpu"],
     );
+    assert!(page.has_focus("#details-close"));
     page.shows_match("#holders .held-for", r"^\d");
     page.click("#details-close");
     page.wait_for("location.hash", "");
@@ -96,28 +82,53 @@ async fn a_pool_shows_its_members_and_its_callers() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long: needs a browser"]
-async fn the_dialog_says_what_ends_a_reservation_or_a_minimum_hold() {
+async fn a_job_is_found_by_any_host_and_a_new_run_is_not_called_failed() {
     let service = Service::start().await;
-    let (client, span) =
-        (connect(&format!("leasehold://{}", service.address), "ann").await, Duration::from_secs(3000));
-    client.mutex("db").unwrap().payload("migration 7").reserve(span).await.unwrap().unwrap();
-    client.mutex("cron").unwrap().at_least(span).lock().await.unwrap().release().await.unwrap();
-    let page = Page::of(&service);
-    for (name, state, reason, action) in [
-        ("db", "reserved", &["migration 7"][..], "End reservation"),
-        ("cron", "minimum hold", &[], "End minimum hold"),
-    ] {
-        page.shows_match("#locks .state", &format!(r"^{state} until .*\d\d:\d\d$"));
-        page.eval(&format!("location.hash = 'lock={name}'"));
-        page.shows_match("#holders .state", state);
-        page.shows("#holders .payload", reason);
-        page.click("#holders .unlock");
-        page.shows("#unlock-confirm, #unlock-manner", &[action]);
-        page.shows_match("#unlock-reason", r"until .*\d\d:\d\d");
-        page.click("#unlock-confirm");
-        page.shows("#details-summary", &["This lock is free."]);
+    let url = format!("leasehold://{}", service.address);
+    service.http.record_job("other", &[(1, json!("succeeded"))]).await;
+    let (alpha, beta) = (connect(&url, "alpha").await, connect(&url, "beta").await);
+    for client in [&alpha, &beta] {
+        let (guard, started) = begin(client, "sync").await;
+        started.finish(End::Failed).await.unwrap();
+        guard.release().await.unwrap();
     }
+    let page = Page::at(&format!("http://{}/#view=jobs&search=ALPHA", service.address));
+    let row = "#jobs :is(.name, .badge, .owner, .result)";
+    page.shows(row, &["sync", "failed", "beta", "failed"]);
+    let _running = begin(&beta, "sync").await;
+    page.shows(row, &["sync", "beta", "running", "earlier runs failed"]);
+
+    page.tab_to("#jobs .name");
+    page.press(key::ENTER);
+    page.shows("#details-summary", &["earlier runs failed, 3 recorded runs"]);
+    page.tab_to("#job-lock");
+    page.press(key::ENTER);
+    page.shows("#holders .owner", &["beta"]);
+    assert!(page.has_focus("#details-close"));
     page.assert_clean();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long: needs a browser"]
+async fn no_row_contradicts_a_filter_while_the_service_is_down() {
+    let service = Service::start().await;
+    hold(&service.http, "db", json!({})).await;
+    service.http.record_job("backup", &[(1, json!("succeeded"))]).await;
+    let page = Page::of(&service);
+    let rows = ".list :is(.name, .no-rows, nav span)";
+    page.shows(rows, &["1–1 of 1", "db"]);
+    service.stop().await;
+    for (table, name) in [("locks", "db"), ("jobs", "backup")] {
+        page.click(&format!("#tab-{table}"));
+        page.shows(rows, &["1–1 of 1", name]);
+        page.press("/x");
+        page.shows(
+            rows,
+            &[&format!("The {table} for this filter are unknown, because the data is not current.")],
+        );
+        page.press(key::BACKSPACE);
+        page.shows(rows, &["1–1 of 1", name]);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
