@@ -4,11 +4,10 @@ use std::convert::Infallible;
 use std::io::IsTerminal;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use indicatif::{ProgressBar, ProgressStyle};
-use leasehold::clock::BootClock;
-use leasehold::{ClaimId, Clock};
+use leasehold::ClaimId;
 use leasehold_core::engine::describe_holders;
 
 use super::session::Session;
@@ -78,7 +77,8 @@ fn described(view: &View, id: Option<ClaimId>, owner: &str, dead_ttls: u32) -> S
         return format!("waiting for the engine to confirm `{name}`");
     }
     let ahead = position.unwrap_or(view.waiting.len());
-    let holders = describe_holders(&view.holders, BootClock.wall_micros());
+    let read_at = view.read_at.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let holders = describe_holders(&view.holders, read_at.as_micros() as u64);
     let held = if holders.is_empty() { String::new() } else { format!(", held by {holders}") };
     // Show when the lock expires, because until then a crashed holder looks the same as a long hold.
     let renewed = view.holders.iter().filter(|claim| !claim.minimum_hold && !claim.meta.is_reservation());

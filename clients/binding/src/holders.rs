@@ -90,7 +90,7 @@ impl Request {
     async fn log_holders(&self, connection: &Connection) -> Option<String> {
         let client = connection.client(&self.spec.names[0], None).await.ok()?;
         let reads = self.locks.iter().take(READ_MAX).map(|name| client.inspect(Query::exactly(name)));
-        let (mut named, mut is_reserved) = (Vec::new(), false);
+        let (mut named, mut is_reserved, read_at) = (Vec::new(), false, BootClock.wall_micros());
         for mut queue in join_all(reads).await.into_iter().flatten().flat_map(|page| page.queues) {
             // A call for several locks holds some of them itself.
             queue.claims.retain(|claim| {
@@ -101,7 +101,7 @@ impl Request {
             });
             if named.len() < NAMED_MAX && !queue.claims.is_empty() && self.locks.contains(&queue.name) {
                 is_reserved |= queue.claims.iter().any(|claim| claim.meta.is_reservation());
-                let holders = describe_holders(&queue.claims, BootClock.wall_micros());
+                let holders = describe_holders(&queue.claims, read_at);
                 named.push(format!("`{}` was held by {holders}", queue.name));
             }
         }

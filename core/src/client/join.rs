@@ -447,11 +447,15 @@ impl Drop for Joining<'_, '_> {
         // A claim that certainly never reached the engine needs no withdrawal.
         if let Some(claim) =
             self.claim.take().filter(|_| self.reached >= Reached::Claim || self.call.is_some())
-            && !has_owner_id(&claim)
         {
-            let mut leaving = Leaving::withdrawal(claim.key(), (claim.ttl, claim.at_least), shared.env.now());
-            leaving.may_join_late = self.reached >= Reached::LateCopy;
-            shared.leave_after(self.call.take(), self.permit.take(), leaving);
+            if !has_owner_id(&claim) {
+                let mut leaving =
+                    Leaving::withdrawal(claim.key(), (claim.ttl, claim.at_least), shared.env.now());
+                leaving.may_join_late = self.reached >= Reached::LateCopy;
+                shared.leave_after(self.call.take(), self.permit.take(), leaving);
+            } else if let Some(call) = self.call.take() {
+                shared.step_aside(claim, Some(call));
+            }
         }
         // This comes last, so that by the time `shutdown` sees no joining claims, the driver has the withdrawal.
         shared.registry.end_join();

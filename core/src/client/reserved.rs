@@ -12,7 +12,7 @@ use crate::client::hold::{Hold, Reported, State, Timing};
 use crate::client::leave::Leaving;
 use crate::client::{Client, Shared, Started, TTL_DEFAULT, closed, no_answer, unanswered};
 use crate::clock::Moment;
-use crate::engine::Standing;
+use crate::engine::{Reply, Standing};
 use crate::error::{Error, Outcome, Result};
 use crate::lock::finish_ended;
 use crate::name::Name;
@@ -43,6 +43,14 @@ impl Client {
                 result => return result,
             }
             clock.sleep_until(clock.now() + backoff.next_delay()).await;
+        }
+    }
+
+    /// Waits until this client's claims on a lock have left its queue, but only for a few seconds.
+    pub(crate) async fn await_withdrawals(&self, name: &Name) {
+        let shared = self.shared();
+        if let Some(withdrawn) = shared.releases.end(name, &shared.env, WAITING_TTL_MAX) {
+            withdrawn.await;
         }
     }
 
@@ -136,20 +144,39 @@ impl Shared {
             self.unregister(hold);
         }
     }
+
+    /// Takes a claim with an owner id out of the queue. No `leave` may do that, because the claim may have been granted, and another
+    /// call may be working under it. A try leaves the queue only if the claim is still waiting. `join` is the claim's request, if that
+    /// has not been answered yet.
+    pub(super) fn step_aside(&self, claim: Claim, join: Option<Reply<Standing>>) {
+        if self.is_forked() {
+            return;
+        }
+        let (engine, clock) = (Arc::clone(&self.engine), Arc::clone(&self.env.clock));
+        let release = self.releases.begin(&claim.key());
+        let requests = async move {
+            let is_queued = match join {
+                Some(join) => matches!(join.await[..], [Ok(Standing::Queued { .. })]),
+                None => true,
+            };
+            if is_queued {
+                engine.try_claim(&[claim]).await;
+            }
+        };
+        self.defer(Box::pin(async move {
+            clock.in_time(clock.now() + WAITING_TTL_MAX, requests).await;
+            drop(release);
+        }));
+    }
 }
 
-/// A waiting claim with an owner id. No `leave` may withdraw it, because it may have been granted, and another call may be working
-/// under it. Dropping this sends a try instead, which leaves the queue only if the claim is still waiting.
+/// A waiting claim with an owner id, which [steps aside](Shared::step_aside) when this is dropped.
 pub(super) struct OwnedWaiter<'a>(pub(super) &'a Shared, pub(super) Option<Claim>);
 
 impl Drop for OwnedWaiter<'_> {
     fn drop(&mut self) {
-        let Some(claim) = self.1.take().filter(|_| !self.0.is_forked()) else { return };
-        let (engine, clock) = (Arc::clone(&self.0.engine), Arc::clone(&self.0.env.clock));
-        let release = self.0.releases.begin(&claim.key());
-        self.0.defer(Box::pin(async move {
-            clock.in_time(clock.now() + WAITING_TTL_MAX, engine.try_claim(&[claim])).await;
-            drop(release);
-        }));
+        if let Some(claim) = self.1.take() {
+            self.0.step_aside(claim, None);
+        }
     }
 }

@@ -249,11 +249,16 @@ impl Reservation {
                     Some(guard) => return self.confirm(making, guard).await.map(Some),
                     None => {
                         is_over = true;
-                        self.find().await?
+                        None
                     }
                 },
                 winner = self.await_winner() => Some(winner),
             };
+            // A claim that stayed in the queue would be granted as soon as the caller ends the reservation.
+            self.client.lane(&self.name)?.await_withdrawals(&self.name).await;
+            if is_over {
+                found = self.find().await?;
+            }
         }
     }
 

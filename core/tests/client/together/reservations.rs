@@ -535,3 +535,17 @@ async fn ids_and_payloads_have_limits() {
         assert!(!mutex.reservation("a").unwrap().end().await.unwrap() && reservation.end().await.unwrap());
     }
 }
+
+#[tokio::test]
+async fn a_call_with_an_id_leaves_the_queue_if_it_is_cancelled_before_the_answer() {
+    let answers = Arc::new(Semaphore::new(1));
+    let world = World::on(|memory| Told { memory, answers: Some(answers.clone()), ..Told::default() });
+    let mutex = world.client.mutex("m").unwrap();
+    let (_holder, reservation) = (mutex.lock().await.unwrap(), mutex.reservation("job").unwrap());
+    let mut waiter = Box::pin(reservation.reserve_within(HOUR, HOUR));
+    assert!(futures_util::poll!(&mut waiter).is_pending());
+    world.expect_queues(&[2]).await;
+    drop(waiter);
+    answers.add_permits(9);
+    world.expect_queues(&[1]).await;
+}

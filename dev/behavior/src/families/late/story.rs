@@ -53,7 +53,7 @@ pub(super) enum Step {
     EndReservation,
     /// The client waits for the rival's lock, reserves it, and ends that reservation.
     WaitingReservation,
-    /// The client reserves with an owner id. The rival repeats that and works under it, and the client ends it by the id.
+    /// The client reserves twice with an owner id, the rival works under that, and the client ends it by the id.
     OwnedReservation,
     /// After the last delivery, the rival and then the client get the lock.
     End,
@@ -194,13 +194,12 @@ impl<'a> Story<'a> {
                 self.end_reservation().await?;
             }
             Step::OwnedReservation => {
-                let [mine, theirs] =
-                    [own.ttl(short_ttl).reservation("job")?, other.clone().reservation("job")?];
-                let token = self.setup.ask(async || mine.reserve_within(HOUR, HOUR).await).await?.token;
-                let (index, repeated) =
-                    (history.begin(token), theirs.reserve_within(HOUR, HOUR).await?.token);
+                let mine = own.ttl(short_ttl).reservation("job")?;
+                let reserve = async || mine.reserve_within(HOUR, HOUR).await;
+                let token = self.setup.ask(reserve).await?.token;
+                let (index, repeated) = (history.begin(token), self.setup.ask(reserve).await?.token);
                 ensure!(repeated == token, "the id has the tokens {token} and {repeated}");
-                release(theirs.work_under(HOUR).await?).await?;
+                release(other.work_under(token, HOUR).await?).await?;
                 history.use_briefly(other.try_lock().await.if_free()).await?;
                 history.holds()[index].until = BootClock.now();
                 self.setup.ask(async || mine.end().await).await?;
