@@ -32,7 +32,11 @@ pub(super) fn is_background_work(process: Pid) -> bool {
 pub(super) fn of_command(leftovers: &[Pid]) -> HashSet<Pid> {
     let fed: HashSet<_> = leftovers.iter().flat_map(|&process| outputs(process)).collect();
     let is_helper = |&process: &Pid| {
-        let has_exited = || fs::read(path(process, "cmdline")).is_ok_and(|words| words.is_empty());
+        // The command line is also empty for a moment during `exec`.
+        let has_exited = || {
+            fs::read(path(process, "cmdline")).is_ok_and(|words| words.is_empty())
+                && fs::read_link(path(process, "exe")).is_err()
+        };
         input(process).map_or_else(has_exited, |pipe| !fed.contains(&pipe))
             && (!ignores_interrupt(process) || ignores_interrupt(getpid()))
     };

@@ -324,8 +324,9 @@ fn the_flag_and_a_daemons_run_stop_everything() {
 fn a_stop_signal_to_the_command_stops_everything() {
     for send in [kill::<Signal>, killpg::<Signal>] {
         let mut scene = Scene::new();
-        let script =
-            "sleep 600 & echo $! > work; trap 'exit 0' TERM; echo in > steps; while :; do sleep 0.02; done";
+        // Only a witness that has started sees a signal to the group before the command exits.
+        let script = "until grep -qx cat $(printf '/proc/%s/comm ' $(cat /proc/$PPID/task/$PPID/children)); do sleep 0.02; done
+            sleep 600 & echo $! > work; trap 'exit 0' TERM; echo in > steps; while :; do sleep 0.02; done";
         let running = scene.run("demo", script);
         assert_eq!(scene.steps.line(), "in");
         send(running.pid(), Signal::SIGTERM).unwrap();
