@@ -58,27 +58,24 @@ fn parse_span(text: &str) -> Result<Duration, &'static str> {
 }
 
 fn parse_time(text: &str) -> Result<SystemTime, String> {
-    let (time, zone) = match text.strip_suffix(']').and_then(|text| text.split_once('[')) {
-        Some((time, name)) => {
-            let unknown = |_| format!("the zone `{name}` is unknown; use a name such as Europe/Berlin");
-            (time.trim_end(), Some(TimeZone::get(name).map_err(unknown)?))
-        }
-        None => (text, None),
-    };
-    let parse = || -> Result<Timestamp, jiff::Error> {
-        match (time.parse::<Timestamp>(), &zone) {
-            // This refuses an offset that the zone does not have at that time.
-            (Ok(_), Some(_)) => return text.parse::<ZonedDateTime>().map(|time| time.timestamp()),
-            (Ok(time), None) => return Ok(time),
-            (Err(_), _) => {}
-        }
-        let zone = zone.clone().unwrap_or_else(TimeZone::system);
+    let parse = |time: &str, zone: TimeZone| -> Result<Timestamp, jiff::Error> {
         let today = zone.to_datetime(Timestamp::try_from(now())?).date();
         let clock = Time::strptime("%H:%M", time).or_else(|_| Time::strptime("%H:%M:%S", time));
         zone.to_timestamp(clock.map(|clock| today.to_datetime(clock)).or_else(|_| time.parse::<DateTime>())?)
     };
+    let time =
+        match (text.parse::<ZonedDateTime>(), text.strip_suffix(']').and_then(|text| text.split_once('['))) {
+            (Ok(time), _) => Ok(time.timestamp()),
+            (Err(error), Some((time, name))) => {
+                let unknown = |_| format!("the zone `{name}` is unknown; use a name such as Europe/Berlin");
+                let zone = TimeZone::get(name).map_err(unknown)?;
+                // An offset that the zone does not have at that time is refused.
+                if time.parse::<Timestamp>().is_ok() { Err(error) } else { parse(time.trim_end(), zone) }
+            }
+            (Err(_), None) => text.parse().or_else(|_| parse(text, TimeZone::system())),
+        };
     let expected = "expected a time such as 17:00, '2027-03-01 09:00', '2027-03-01 09:00[Europe/Berlin]' or 2027-03-01T08:00:00Z";
-    parse().and_then(SystemTime::try_from).map_err(|_| expected.into())
+    time.and_then(SystemTime::try_from).map_err(|_| expected.into())
 }
 
 /// What names a reservation.

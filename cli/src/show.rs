@@ -60,6 +60,7 @@ pub(crate) fn show(source: &Source, args: &ShowArgs) -> Result<End, Failure> {
         Ok::<_, Failure>((look_pool(&client, &name, &own).await, own, describe(source, client.info())))
     })?;
     let is_pool = !pool.members.is_empty() || !pool.pool_waiting.is_empty();
+    let plain = if own.is_ok() { "is free, and " } else { "" };
     let own = if is_pool { None } else { own? };
     let view = own.unwrap_or_else(|| View::free(&name));
     if args.json {
@@ -75,7 +76,7 @@ pub(crate) fn show(source: &Source, args: &ShowArgs) -> Result<End, Failure> {
             data(format_args!("{} waits for any member{since}", printable(&owner_of(claim))))?;
         }
         note(format_args!(
-            "these are the locks under `{name}/`; a plain lock `{name}` does not exclude them"
+            "these are the locks under `{name}/`; the plain lock `{name}` {plain}does not exclude them"
         ));
     } else if view.kind.is_none() {
         data(format_args!("`{name}` is free"))?;

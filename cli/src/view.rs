@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
 use leasehold_core::claim::CAPACITY_MAX;
-use leasehold_core::engine::{ClaimView, ClockKind, QueueView};
+use leasehold_core::engine::{ClaimView, QueueView};
 use leasehold_core::kit::dns::despite_slow_dns;
 use leasehold_core::kit::listing::census::{self, Census, State, WAITERS_LISTED};
 use leasehold_core::kit::listing::{await_listing, explain_listing, warn_if_incomplete};
@@ -125,14 +125,7 @@ impl View {
     pub(crate) fn listed(client: &Client, queue: QueueView) -> Self {
         let route = client.route(&queue.name).ok().flatten();
         let info = route.as_ref().map_or(client.info(), |route| &route.info);
-        // `info.clock` alone does not say whether the times left are exact: while a route moves between two engines, it
-        // describes only one of them. So two more properties are checked below.
-        let has_deadlines = matches!(info.clock, ClockKind::ServerWall | ClockKind::ServerBoot);
-        Self {
-            ttl_left_at_most: !has_deadlines || info.session_per_ttl || info.keeps_dead_claims,
-            own_queues: info.own_queues,
-            ..queue.into()
-        }
+        Self { ttl_left_at_most: !info.lists_exact_times(), own_queues: info.own_queues, ..queue.into() }
     }
 
     /// Creates the views of a listing that has taken `elapsed`, sorted by name. The locks that leasehold itself uses, such as
@@ -182,6 +175,7 @@ impl View {
         let until = || {
             let bound = if self.ttl_left_at_most { " at the latest" } else { "" };
             let end = self.read_at.checked_add(claim.ttl_left).filter(|_| !claim.ttl_left.is_zero());
+            let end = end.filter(|_| !self.reservation(claim).is_some_and(|view| view.is_end_moving));
             end.map(|end| format!(" until {}{bound}", timestamp(end))).unwrap_or_default()
         };
         match State::of(claim, self.standby) {
@@ -236,7 +230,9 @@ impl View {
 
     /// A claim's time left, for tables.
     pub(crate) fn ttl_left(&self, claim: &ClaimView) -> String {
-        match claim.ttl_left {
+        // A reservation that has been ended lasts only as long as its worker's lease.
+        let ending = self.reservation(claim).filter(|_| claim.is_ended_reservation());
+        match ending.map_or(claim.ttl_left, |view| view.worker_ttl_left) {
             Duration::ZERO => String::new(),
             left if self.ttl_left_at_most => format!("at most {}", span_rounded_up(left)),
             left => span_rounded_up(left),

@@ -210,6 +210,14 @@ fn millis<S: serde::Serializer>(span: &Duration, s: S) -> Result<S::Ok, S::Error
 }
 
 impl EngineInfo {
+    /// Whether the times left in a listing are exact, and not only upper bounds. The clock alone does not say that: while a route
+    /// moves between two engines, it describes only one of them.
+    #[doc(hidden)]
+    pub const fn lists_exact_times(&self) -> bool {
+        let has_deadlines = matches!(self.clock, ClockKind::ServerWall | ClockKind::ServerBoot);
+        has_deadlines && !self.session_per_ttl && !self.keeps_dead_claims
+    }
+
     /// Adds the findings that are not fine to the warnings. A check that could not run leaves a guarantee in doubt, so it counts too.
     pub fn warn(&mut self, findings: impl IntoIterator<Item = Finding>) {
         for finding in findings.into_iter().filter(|finding| finding.severity > Severity::Fine) {

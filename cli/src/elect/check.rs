@@ -134,6 +134,7 @@ async fn run(script: &str, session: &Session, term: &Lease, deadline: Moment) ->
         margin: Duration::ZERO,
         group: 0,
         leftovers: crate::guardian::Leftovers::Stop,
+        has_parts: false,
         next_run: None,
     };
     let launched = launch.spawn(&session.plan, term, |guardian| {

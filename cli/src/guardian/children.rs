@@ -42,13 +42,3 @@ pub(crate) fn reap(child: Option<Pid>) -> io::Result<Reaped> {
         };
     }
 }
-
-/// Whether any descendant of this process may be alive. Only Linux makes the orphans among them its children.
-pub(crate) fn has_children() -> bool {
-    loop {
-        match reap(None) {
-            Ok(Reaped::Child(..)) => {}
-            reaped => return !matches!(reaped, Ok(Reaped::NoneLeft)) || !cfg!(target_os = "linux"),
-        }
-    }
-}

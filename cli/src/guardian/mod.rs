@@ -45,12 +45,10 @@ use nix::sys::signal::{SigSet, SigmaskHow, Signal as NixSignal};
 use rustix::io::Errno;
 use rustix::process::Pid;
 
-pub(crate) use children::{Reaped, has_children, reap};
+pub(crate) use children::{Reaped, reap};
 pub(crate) use inherited::LeftOpen;
 pub(crate) use process::Denied;
 pub(crate) use schedule::{LOST_GRACE, MARGIN};
-#[cfg(target_os = "linux")]
-pub(crate) use tree::is_zombie;
 pub(crate) use tree::{Bystanders, adopt_orphans};
 pub(crate) use wire::{Ending, Incoming, Message, News, Report};
 
@@ -102,6 +100,9 @@ pub(crate) struct Task {
     /// What happens to the processes that the command leaves running.
     #[arg(long)]
     pub(crate) leftovers: Leftovers,
+    /// Whether a process that is left may be an inner run under the same reservation, which only `leasehold` can find out.
+    #[arg(long)]
+    pub(crate) has_parts: bool,
     /// When the job's next occurrence is due, in nanoseconds since boot.
     #[arg(long)]
     pub(crate) next_run: Option<u64>,

@@ -42,6 +42,8 @@ enum Stage {
     Stopping,
     /// The command has succeeded, and its leftovers keep running without the lock.
     Leaving,
+    /// Only processes that may stay are left, but an inner run among them is still part of the work.
+    Parts,
 }
 
 /// The state of the supervision of one command.
@@ -54,6 +56,8 @@ pub(super) struct Guardian {
     /// The leftovers that have only served the command, and so cannot fail the run.
     helpers: HashSet<Pid>,
     leftovers: Leftovers,
+    /// See [`Task::has_parts`].
+    has_parts: bool,
     /// Whether detached processes are left running. That ends as soon as anything stops the command.
     spares_detached: bool,
     /// See [`Task::next_run`].
@@ -84,6 +88,7 @@ impl Guardian {
             exited_at: Moment::NEVER,
             helpers: HashSet::new(),
             leftovers: task.leftovers,
+            has_parts: task.has_parts,
             spares_detached: task.leftovers != Leftovers::Stop,
             next_run: task.next_run.map_or(Moment::NEVER, Moment::from_nanos),
             schedule,
@@ -99,7 +104,7 @@ impl Guardian {
 
     pub(super) fn watch(mut self) -> io::Result<()> {
         self.report(Report::Started);
-        while !(self.reap()? || self.is_over()?) {
+        while !(self.reap()? || self.is_over()? && self.are_parts_over()?) {
             self.pass_on_signals()?;
             self.attend_to_leftovers()?;
             self.follow_schedule()?;
@@ -153,12 +158,23 @@ impl Guardian {
         if self.stage == Stage::Leaving {
             return Ok(true);
         }
-        if matches!(self.stage, Stage::Running(_)) || !self.remaining()?.is_empty() {
+        if matches!(self.stage, Stage::Running(_) | Stage::Parts) || !self.remaining()?.is_empty() {
             return Ok(false);
         }
         self.relay.end_witness();
         // One scan proves nothing, because it misses a process whose parent exits meanwhile.
         if self.spares_detached { Ok(self.remaining()?.is_empty()) } else { self.reap() }
+    }
+
+    /// Whether the processes that would stay cannot include an inner run. Otherwise asks `leasehold` to wait for those.
+    fn are_parts_over(&mut self) -> io::Result<bool> {
+        self.relay.end_witness();
+        if !std::mem::take(&mut self.has_parts) || self.reap()? {
+            return Ok(true);
+        }
+        self.stage = Stage::Parts;
+        self.report(Report::Detached);
+        Ok(false)
     }
 
     /// The processes that must be gone before the lock is released.
@@ -260,7 +276,7 @@ impl Guardian {
                 self.asked.insert(pid);
             }
         }
-        if matches!(self.stage, Stage::Awaiting { .. }) {
+        if matches!(self.stage, Stage::Awaiting { .. } | Stage::Parts) {
             (self.stage, self.ending) =
                 (Stage::Lingering { until: Moment::BOOT }, Ending::Killed(signal as u8));
         }
@@ -343,7 +359,7 @@ impl Guardian {
         match self.stage {
             // An earlier signal may not have meant a stop to this command.
             Stage::Running(_) => self.asked.clear(),
-            Stage::Awaiting { .. } => (self.stage, self.ending) = (Stage::Stopping, KILLED),
+            Stage::Awaiting { .. } | Stage::Parts => (self.stage, self.ending) = (Stage::Stopping, KILLED),
             _ => self.stage = Stage::Stopping,
         }
     }
@@ -375,7 +391,7 @@ impl Guardian {
         let now = BootClock.now();
         let scan = match self.stage {
             Stage::Awaiting { name_at: None } => now + POLL,
-            Stage::Running(_) => Moment::NEVER,
+            Stage::Running(_) | Stage::Parts => Moment::NEVER,
             _ if self.spares_detached => now + RESCAN,
             Stage::Lingering { until } => until,
             _ => Moment::NEVER,
@@ -404,6 +420,10 @@ impl Guardian {
             News::Deadline(deadline) => self.schedule.renew(deadline),
             News::Signal(came) => self.relay.hold(came, BootClock.now()),
             News::Stop => self.schedule.stop(),
+            News::PartsOver if self.stage == Stage::Parts && self.spares_detached => {
+                self.stage = Stage::Leaving
+            }
+            News::PartsOver => {}
             News::Protected(until) => self.schedule.protect(until),
             News::Lost => {
                 self.schedule.lose(BootClock.now());

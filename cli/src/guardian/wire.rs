@@ -27,6 +27,8 @@ pub(crate) enum News {
     Protected(Moment),
     /// The hold is lost: kill the command without a grace period.
     Kill,
+    /// The answer to [`Report::Detached`]: no inner run is left.
+    PartsOver,
 }
 
 /// A message from the guardian to `leasehold run`.
@@ -44,6 +46,8 @@ pub(crate) enum Report {
     Stopping,
     /// The command has exited, but some of its descendants have not. They have been asked to exit.
     LeftBehind,
+    /// Only processes that may stay are left. The guardian keeps watching them until [`News::PartsOver`].
+    Detached,
     /// The guardian was not permitted to signal a process, and has named it in a warning.
     Denied,
     /// This stop signal has reached the guardian or the witness. It is reported just before the end.
@@ -100,6 +104,7 @@ impl Message for News {
             Self::Protected(until) => (b'p', until.as_nanos()),
             Self::Stop => (b'x', 0),
             Self::Kill => (b'k', 0),
+            Self::PartsOver => (b'o', 0),
         }
     }
 
@@ -113,6 +118,7 @@ impl Message for News {
             b'p' => Some(Self::Protected(Moment::from_nanos(number))),
             b'x' => Some(Self::Stop),
             b'k' => Some(Self::Kill),
+            b'o' => Some(Self::PartsOver),
             _ => None,
         }
     }
@@ -127,6 +133,7 @@ impl Message for Report {
             Self::Exited => (b'x', 0),
             Self::Stopping => (b's', 0),
             Self::LeftBehind => (b'l', 0),
+            Self::Detached => (b'o', 0),
             Self::Denied => (b'd', 0),
             Self::Signalled(signal) => (b'i', signal.into()),
             Self::Ended(Ending::Exited(code)) => (b'e', code.into()),
@@ -142,6 +149,7 @@ impl Message for Report {
             b'x' => Self::Exited,
             b's' => Self::Stopping,
             b'l' => Self::LeftBehind,
+            b'o' => Self::Detached,
             b'd' => Self::Denied,
             b'i' => Self::Signalled(u8::try_from(number).ok()?),
             b'e' => Self::Ended(Ending::Exited(u8::try_from(number).ok()?)),

@@ -24,14 +24,13 @@ use super::loss::Protection;
 use super::plan::{JobPlan, Plan};
 use super::session::Session;
 use super::timing::Timing;
-use super::{loss, program};
+use super::{loss, program, under};
 use crate::exit::{End, Failure, INTERNAL, LOST};
 use crate::guardian::{
     Bystanders, Denied, Ending, Incoming, LOST_GRACE, LeftOpen, MARGIN, Message, News, RESCAN, Report,
 };
 use crate::history::now;
 use crate::output::{error, note, span};
-use crate::signals::Signals;
 
 /// How long before the deadline this process kills the command if the guardian has not done so.
 const TAKE_OVER: Duration = Duration::from_millis(25);
@@ -62,6 +61,8 @@ pub(super) struct Guarded<'a> {
     lost: bool,
     /// Whether the caller has asked for the command to be stopped.
     dismissed: bool,
+    /// Whether the guardian waits for [`News::PartsOver`].
+    awaits_parts: bool,
     /// See [`Session::running`].
     running: &'a AtomicBool,
     /// Whether the command was stopped before it finished.
@@ -98,7 +99,8 @@ impl<'a> Guarded<'a> {
         let next_run =
             next_run.map(|time| client.clock().now() + time.duration_since(now()).unwrap_or_default());
         let (words, leftovers) = (&plan.command, plan.leftovers);
-        let launch = Launch { words, deadline: told, grace, margin, group, leftovers, next_run };
+        let has_parts = session.under.get().is_some_and(|under| under.outer.get().is_none());
+        let launch = Launch { words, deadline: told, grace, margin, group, leftovers, has_parts, next_run };
         let Launched { guardian, news, news_end, reports } = launch.spawn(plan, lease, |guardian| {
             if group != 0 {
                 guardian.process_group(0);
@@ -119,6 +121,7 @@ impl<'a> Guarded<'a> {
             known: told,
             lost: false,
             dismissed: false,
+            awaits_parts: false,
             running: &session.running,
             stopped: false,
             stop_cause: None,
@@ -146,7 +149,7 @@ impl<'a> Guarded<'a> {
                 Protection::Paused(until) => News::Protected(until),
                 Protection::Nothing => News::Lost,
             });
-        let outcome = self.watch(&session.signals, stop, protection).await?;
+        let outcome = self.watch(session, stop, protection).await?;
         if let Some(number) = self.signalled.filter(|_| self.plan.job.is_some()) {
             session.signals.note(number);
         }
@@ -186,11 +189,12 @@ impl<'a> Guarded<'a> {
     /// yields what the engine shows of a lock after its loss.
     async fn watch(
         &mut self,
-        signals: &Signals,
+        session: &Session,
         stop: impl Future<Output = ()>,
         protection: impl Stream<Item = News>,
     ) -> Result<Outcome, Failure> {
         let (mut stop, mut protection) = (pin!(stop), pin!(protection.fuse()));
+        let (signals, mut parts) = (&session.signals, pin!(under::await_parts(session)));
         loop {
             self.bystanders.update(Pid::from_child(&self.guardian));
             tokio::select! {
@@ -221,6 +225,10 @@ impl<'a> Guarded<'a> {
                     self.tell(News::Deadline(self.told));
                 }
                 came = signals.next() => self.tell(News::Signal(came.map_err(Failure::internal("signals"))?)),
+                () = &mut parts, if self.awaits_parts => {
+                    self.awaits_parts = false;
+                    self.tell(News::PartsOver);
+                }
                 () = &mut stop, if !self.dismissed => {
                     self.dismissed = true;
                     self.tell(News::Stop);
@@ -267,6 +275,10 @@ impl<'a> Guarded<'a> {
                 }
                 Report::Signalled(number) => {
                     self.signalled = Some(number);
+                    continue;
+                }
+                Report::Detached => {
+                    self.awaits_parts = true;
                     continue;
                 }
                 Report::Denied => {
@@ -322,7 +334,7 @@ impl<'a> Guarded<'a> {
 
     /// Kills the command in place of a guardian that is dead or suspended. As long as a process cannot be killed, the lock
     /// is still renewed.
-    pub(super) async fn take_over(&mut self) {
+    async fn take_over(&mut self) {
         self.bystanders.update(Pid::from_child(&self.guardian));
         while !self.kill_all() {
             self.clock.sleep_until(self.clock.now() + RESCAN).await;

@@ -25,6 +25,7 @@ pub(crate) struct Launch<'a> {
     /// The process group that the command joins. With 0, the command stays in the guardian's group.
     pub(crate) group: i32,
     pub(crate) leftovers: Leftovers,
+    pub(crate) has_parts: bool,
     pub(crate) next_run: Option<Moment>,
 }
 
@@ -84,6 +85,7 @@ impl Launch<'_> {
             .args(["--grace-ms", &self.grace.as_millis().to_string()])
             .args(["--margin-ms", &self.margin.as_millis().to_string()])
             .arg(format!("--leftovers={:?}", self.leftovers))
+            .args(self.has_parts.then_some("--has-parts"))
             .args(self.next_run.map(|time| format!("--next-run={}", time.as_nanos())))
             .arg("--")
             .args(self.words)

@@ -52,7 +52,7 @@ struct Ancestor {
 #[derive(Clone, Copy)]
 pub(crate) struct Outer {
     pub(crate) pid: i32,
-    /// False if it is a part itself.
+    /// Whether this run may be a part of its work. A part has no parts itself.
     pub(super) has_parts: bool,
 }
 
@@ -198,19 +198,17 @@ impl Ancestor {
     }
 }
 
-pub(super) fn is_alive(pid: i32) -> bool {
-    #[cfg(target_os = "linux")]
-    if rustix::process::Pid::from_raw(pid.max(0))
-        .is_some_and(|pid| crate::guardian::is_zombie(pid).unwrap_or(false))
-    {
-        return false;
-    }
+fn is_alive(pid: i32) -> bool {
     kill(Pid::from_raw(pid), None) != Err(Errno::ESRCH)
 }
 
-/// The token of the nearest enclosing run of this name.
-pub(super) fn token_above(name: &Name) -> Option<u64> {
-    ancestors().iter().rfind(|one| one.name == name.as_str() && is_alive(one.pid)).map(|one| one.token)
+/// The lock and the token of the nearest enclosing run that has one of these locks.
+pub(super) fn nearest_of(locks: &[Name]) -> Option<(&Name, Token)> {
+    ancestors()
+        .iter()
+        .rev()
+        .filter(|one| is_alive(one.pid))
+        .find_map(|one| Some((locks.iter().find(|name| name.as_str() == one.name)?, Token::new(one.token)?)))
 }
 
 /// The nearest enclosing run that works under this reservation, if the engine lists one of the enclosing runs as its worker.
@@ -220,7 +218,9 @@ pub(crate) async fn worker_above(found: &FoundReservation) -> leasehold::Result<
     let Some(nearest) = above.last() else { return Ok(None) };
     let worker = found.view().await?.worker.unwrap_or_default();
     let is_listed = above.iter().any(|one| worker.ends_with(&format!(":{}", one.pid)));
-    Ok(is_listed.then_some(Outer { pid: nearest.pid, has_parts: nearest.has_parts }))
+    // The outer run can stop only its descendants, and a program such as `at` passes the variable to other processes.
+    let is_descendant = !cfg!(target_os = "linux") || parents().any(|pid| pid == nearest.pid.to_string());
+    Ok(is_listed.then_some(Outer { pid: nearest.pid, has_parts: nearest.has_parts && is_descendant }))
 }
 
 fn fits(holding: &[Ancestor], weight: u32, capacity: u32) -> bool {
@@ -250,13 +250,18 @@ fn ancestors() -> Vec<Ancestor> {
 /// Reads `LEASEHOLD_ANCESTORS` from the nearest parent process that has it, because `sudo` and `env -i` remove it from this
 /// one. That works on Linux, for root and for the parent's own user.
 fn variable_of_a_parent() -> Option<String> {
-    let parents = std::iter::successors(Some(Pid::parent().to_string()), |pid| {
-        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        status.lines().find_map(|line| Some(line.strip_prefix("PPid:")?.trim().to_owned()))
-    });
-    parents.take(PARENTS_MAX).find_map(|pid| {
+    parents().find_map(|pid| {
         let variables = std::fs::read(format!("/proc/{pid}/environ")).ok()?;
         let value = |entry: &str| Some(entry.strip_prefix(VARIABLE)?.strip_prefix('=')?.to_owned());
         String::from_utf8_lossy(&variables).split('\0').find_map(value)
     })
+}
+
+/// The ids of this process's parent, of its parent, and so on. Only Linux shows more than the first.
+fn parents() -> impl Iterator<Item = String> {
+    let parents = std::iter::successors(Some(Pid::parent().to_string()), |pid| {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        status.lines().find_map(|line| Some(line.strip_prefix("PPid:")?.trim().to_owned()))
+    });
+    parents.take(PARENTS_MAX)
 }

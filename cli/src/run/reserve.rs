@@ -169,7 +169,7 @@ impl Lock {
         session: &Session,
         span: Duration,
     ) -> leasehold::Result<Option<UndeliveredReservation>> {
-        let is_inside = session.plan.locks().iter().any(|name| nested::token_above(name).is_some());
+        let is_inside = nested::nearest_of(session.plan.locks()).is_some();
         match self {
             Self::Owned(_) if is_inside => self.reserve(span, Duration::ZERO).await,
             _ => Ok(None),
@@ -186,6 +186,8 @@ async fn reach_end(
     let reserved = reservation.reserved();
     let Some(end) = args.length.fixed_end() else { return Ok(reserved.until) };
     let left = args.length.left().map_err(|failure| Failure { code: BUSY, ..failure })?;
+    // A listing counts from before its read, and would otherwise show 16:59:59 for 17:00.
+    let left = (left + Duration::from_millis(500)).min(session.info.reservation_max);
     session.client.mutex(reserved.name.as_str())?.extend_reservation(reserved.token, left).await?;
     // A repeat does not shorten a reservation.
     Ok(if reserved.until > end + FIRST_SPAN { reserved.until } else { end })

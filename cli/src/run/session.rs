@@ -116,10 +116,7 @@ impl Session {
             span(timing.grace)
         ));
         let mut guarded = Guarded::start(lease, began, self)?;
-        let end = match self.under.get() {
-            Some(under) => self.supervise_under(under, &mut guarded, lease).await,
-            None => guarded.see_to_its_end(self, stop).await,
-        };
+        let end = guarded.see_to_its_end(self, stop).await;
         self.ran.set(guarded.ran);
         if self.plan.job.is_some() {
             // A signal to the whole process group can end the command before this process has read it.
@@ -131,33 +128,5 @@ impl Session {
             lease.report_lost();
         }
         end
-    }
-
-    /// Sees a command under a reservation to its end, and the parts of its work too. Whatever cannot be awaited is killed.
-    async fn supervise_under(
-        &self,
-        under: &Under,
-        guarded: &mut Guarded<'_>,
-        lease: &Lease,
-    ) -> Result<End, Failure> {
-        let end = tokio::select! {
-            biased;
-            end = guarded.see_to_its_end(self, std::future::pending()) => Some(end?),
-            () = under.orphaned(self) => None,
-        };
-        let interrupted = match end {
-            None => Err(lost(
-                lease,
-                "and the command was killed",
-                Some("the run that this one is a part of has died"),
-            )),
-            Some(end) => match self.or_signal(under.await_parts(self, lease)).await? {
-                Either::Done(true) => return Ok(end),
-                Either::Done(false) => Err(lost(lease, "and an inner run was killed", None)),
-                Either::Interrupted(signal) => Ok(End::Signal(signal)),
-            },
-        };
-        guarded.take_over().await;
-        interrupted
     }
 }

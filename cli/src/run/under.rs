@@ -2,20 +2,21 @@
 //! keeps other work out until they have stopped.
 
 use std::cell::{Cell, OnceCell};
+use std::pin::pin;
 use std::time::Duration;
 
-use leasehold::{Guard, Lease, Token};
+use leasehold::{Guard, Name};
 use leasehold_core::FoundReservation;
 
 use super::hold::on_terms;
 use super::nested::{self, Outer};
 use super::session::Session;
 use crate::exit::Failure;
-use crate::guardian::{MARGIN, has_children};
+use crate::output::note;
 use crate::reservation;
 
-/// How often a part checks that its outer run is alive, and how long an outer run pauses after an error.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How long an outer run waits for its parts before it says so, and how long it pauses after an error.
+const PAUSE: Duration = Duration::from_secs(1);
 
 /// The reservation that a run works under.
 pub(super) struct Under {
@@ -28,14 +29,14 @@ pub(super) struct Under {
 
 /// Finds the reservation that the plan names, or else that of an enclosing run if it includes what the plan asks for.
 pub(super) async fn find(Session { client, plan, .. }: &Session) -> Result<Option<Under>, Failure> {
-    let mutex = on_terms!(client.mutex(plan.name.as_str())?, plan);
+    let mutex = |name: &Name| Ok::<_, Failure>(on_terms!(client.mutex(name.as_str())?, plan));
     let found = match &plan.reservation {
-        Some(key) => reservation::find(client, &mutex, key).await?,
-        None if plan.at_least.is_some() || !plan.members.is_empty() => return Ok(None),
+        Some(key) => reservation::find(client, &mutex(&plan.name)?, key).await?,
+        None if plan.at_least.is_some() => return Ok(None),
         None => {
-            let Some(token) = nested::token_above(&plan.name).and_then(Token::new) else { return Ok(None) };
+            let Some((name, token)) = nested::nearest_of(plan.locks()) else { return Ok(None) };
             let (weight, capacity) = nested::share(plan.mode);
-            match mutex.find_reservation(token).await {
+            match mutex(name)?.find_reservation(token).await {
                 Ok(Some(found)) if found.covers(weight, capacity) => found,
                 _ => return Ok(None),
             }
@@ -59,42 +60,22 @@ impl Under {
         }
         self.found.work(wait).await
     }
+}
 
-    /// Resolves if this is a part, and its outer run has died, so that other work may start.
-    pub(super) async fn orphaned(&self, Session { client, .. }: &Session) {
-        let Some(outer) = self.outer.get() else { return std::future::pending().await };
-        while nested::is_alive(outer.pid) {
-            client.clock().sleep_until(client.clock().now() + POLL_INTERVAL).await;
-        }
-    }
-
-    /// Waits for the parts that have detached from the command. Returns false if the lease ends first.
-    pub(super) async fn await_parts(&self, Session { client, .. }: &Session, lease: &Lease) -> bool {
-        if self.outer.get().is_some() || !has_children() {
-            return true;
-        }
-        let clock = client.clock();
-        let parts = async {
-            loop {
-                match self.found.await_parts().await {
-                    Ok(turn) => return self.turn.set(turn),
-                    Err(error) if error.is_transient() => {
-                        clock.sleep_until(clock.now() + POLL_INTERVAL).await
-                    }
-                    // A part would meet the same refusal.
-                    Err(_) => return Ok(()),
-                }
+/// Waits until no part of this run's work is left.
+pub(super) async fn await_parts(Session { client, under, .. }: &Session) {
+    let (Some(under), clock) = (under.get(), client.clock()) else { return };
+    let mut parts = pin!(async {
+        loop {
+            match under.found.await_parts().await {
+                Err(error) if error.is_transient() => clock.sleep_until(clock.now() + PAUSE).await,
+                // A part would meet any other error too.
+                turn => return drop(under.turn.set(turn.unwrap_or_default())),
             }
-        };
-        let expiry = async {
-            while clock.now() + MARGIN < lease.deadline() {
-                clock.sleep_until(lease.deadline() - MARGIN).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            _ = parts => true,
-            () = expiry => false,
         }
+    });
+    if clock.in_time(clock.now() + PAUSE, &mut parts).await.is_none() {
+        note("the command has exited; waiting for the runs that it has started under the reservation");
+        parts.await;
     }
 }

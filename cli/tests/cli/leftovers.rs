@@ -175,8 +175,7 @@ fn only_a_process_that_has_chosen_to_ignore_sigint_cannot_fail_the_run() {
 #[test]
 fn the_orphaned_sleep_of_a_watchdog_is_killed_and_the_job_is_done() {
     let mut scene = Scene::new();
-    let script =
-        "(trap '' TERM; sleep 600 & echo $! > work; echo > up; wait; kill $$) & read line < up; kill -9 $!";
+    let script = "(trap '' TERM; sleep 600 & echo $! > work; echo > steps; wait; kill $$) & read up < steps; kill -9 $!";
     assert_eq!(scene.run("--once-for k demo", script).end().code(), 0);
     assert!(scene.is_gone("work"));
     assert_ends(ran(&scene.world, "run --once-for k demo false"), 0, "was already run");

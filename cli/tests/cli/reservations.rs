@@ -166,26 +166,48 @@ fn a_run_inside_works_under_the_reservation_and_a_third_level_fails() {
 }
 
 #[test]
+fn a_run_of_a_pool_inside_works_under_the_reserved_member() {
+    let world = World::new();
+    succeeds(&world, "reserve gpu --one-of b --owner-id 7 --for 1h");
+    let nested =
+        world.run(&["gpu", "--owner-id", "7"], "$LH run gpu --one-of a,b -c 'echo $LEASEHOLD_MEMBER'").end();
+    assert_eq!((nested.code(), &*nested.out), (0, "b\n"), "{nested:?}");
+}
+
+#[test]
 #[cfg(target_os = "linux")]
-fn the_outer_run_waits_for_an_inner_one_that_has_detached_and_takes_it_along_if_it_dies() {
+fn an_inner_run_that_has_detached_is_awaited_and_ends_with_the_outer_one() {
+    for end in [None, Some(Signal::SIGTERM), Some(Signal::SIGKILL), Some(Signal::SIGSTOP)] {
+        let world = World::new();
+        let gate = world.fifo("gate");
+        succeeds(&world, "reserve staging --owner-id 7 --for 1h");
+        let inner = "setsid -f $LH run staging -c 'echo $$ > began; read go < gate' >/dev/null 2>&1";
+        let script = format!("{inner}; until [ -s began ]; do sleep 0.02; done");
+        let mut outer = world.run(&["staging", "--owner-id", "7", "--ttl", "15s", "--close"], &script);
+        outer.says("waiting for the runs that it has started");
+        assert_eq!(ran(&world, "run -n staging --owner-id 7 true").code(), 75);
+        match end {
+            Some(signal) => outer.signal(signal),
+            None => gate.say("go"),
+        }
+        let next = world.run(&["staging", "--owner-id", "7"], "! kill -0 $(cat began)").end();
+        assert_eq!(next.code(), 0, "{end:?}: {next:?}");
+        if end.is_none() {
+            assert_eq!(outer.end().code(), 0);
+        }
+    }
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_daemon_that_is_no_inner_run_is_not_awaited() {
     let world = World::new();
     let (mut steps, gate) = (world.fifo("steps"), world.fifo("gate"));
     succeeds(&world, "reserve staging --owner-id 7 --for 1h");
-    let inner = "setsid -f sh -c \"$LH run staging -c 'echo > began; read go < gate'; echo \\$? > steps\" >/dev/null 2>&1";
-    let script = format!("rm -f began; {inner}; until [ -e began ]; do sleep 0.02; done; echo left > steps");
-    for dies in [false, true] {
-        let outer = world.run(&["staging", "--owner-id", "7", "--close"], &script);
-        assert_eq!(steps.line(), "left");
-        while json(&world, "show 'staging#leasehold-part'")["waiting"][0].is_null() {}
-        assert_eq!(ran(&world, "run -n staging --owner-id 7 true").code(), 75);
-        if dies {
-            outer.signal(Signal::SIGKILL);
-            assert_eq!(steps.line(), "76");
-        } else {
-            gate.say("go");
-            assert_eq!((&*steps.line(), outer.end().code()), ("0", 0));
-        }
-    }
+    let daemon = "setsid -f sh -c 'read go < gate; echo alive > steps' >/dev/null 2>&1";
+    assert_eq!(world.run(&["staging", "--owner-id", "7"], daemon).end().code(), 0);
+    gate.say("go");
+    assert_eq!(steps.line(), "alive");
 }
 
 #[test]
@@ -254,7 +276,13 @@ fn until_is_in_the_hosts_zone_unless_it_names_one() {
     command.env("TZ", "JST-9");
     let reserved: Value = serde_json::from_str(&Running::start(command).end().out).unwrap();
     assert_eq!(reserved["until"], format!("{day}T08:00:00Z"));
-    for (name, zone) in [("a", "[Asia/Tokyo]"), ("b", "+09:00[Asia/Tokyo]"), ("c", "+09:00")] {
+    for (name, zone) in [
+        ("a", "[Asia/Tokyo]"),
+        ("b", "+09:00[Asia/Tokyo]"),
+        ("c", "+09:00"),
+        ("d", "+09:00[!Asia/Tokyo]"),
+        ("e", "+09:00[+09:00]"),
+    ] {
         assert_eq!(
             json(&world, &format!("reserve {name} --until '{day} 17:00{zone}'"))["until"],
             reserved["until"]
@@ -274,6 +302,7 @@ fn bad_input_is_refused_before_anything_is_reserved() {
         ("reserve staging --until 0:00", "has passed"),
         ("reserve staging --until teatime", "expected a time such as 17:00"),
         ("reserve staging --until '17:00[Mars/Olympus]'", "the zone `Mars/Olympus` is unknown"),
+        ("reserve staging --until '2999-01-01 17:00+01:00[Asia/Tokyo]'", "expected a time"),
         ("reserve staging --for 1h --owner-id ''", "the id is empty"),
         ("release staging --owner-id 7 --token 1", "cannot be used with"),
         ("release staging --token ''", "the token is empty"),

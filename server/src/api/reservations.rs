@@ -57,6 +57,8 @@ pub(super) struct Extend {
     name: String,
     /// The id that the reservation belongs to.
     owner_id: Option<String>,
+    /// Takes `name` for the name of a pool, and finds the member by `owner_id`.
+    pool: Option<bool>,
     /// Its fencing token.
     token: Option<u64>,
     /// How long it lasts at least, from now.
@@ -72,6 +74,8 @@ pub(super) struct EndReservation {
     name: String,
     /// The id that the reservation belongs to.
     owner_id: Option<String>,
+    /// Takes `name` for the name of a pool, and finds the member by `owner_id`.
+    pool: Option<bool>,
     /// Its fencing token.
     token: Option<u64>,
 }
@@ -190,16 +194,29 @@ impl<'a> Call<'a> {
     /// Finds a reservation that the principal may change.
     async fn find_own(
         &self,
-        name: &str,
+        (name, pool): (&str, Option<bool>),
         id: Option<&str>,
         token: Option<u64>,
     ) -> Result<FoundReservation, Problem> {
-        let name = self.service.check_name(self.principal, Right::Lock, name)?;
-        let found = self.find(&name, id, token).await?.ok_or_else(|| {
-            Problem::new(
-                Code::Gone,
-                format!("`{name}` has no such reservation, so it has expired or was ended"),
-            )
+        let found = match (pool.unwrap_or_default(), id, token) {
+            (false, ..) => {
+                self.find(&self.service.check_name(self.principal, Right::Lock, name)?, id, token).await?
+            }
+            (true, Some(id), None) => {
+                self.principal.authorize(Right::Lock, &format!("{name}/"))?;
+                self.run(Duration::ZERO, self.client.mutex(name)?.reservation(id)?.find_member()).await?
+            }
+            (true, ..) => {
+                return Err(invalid(
+                    "`pool` goes only with `owner_id`; with a token, give the member's name",
+                ));
+            }
+        };
+        let found = found.ok_or_else(|| {
+            let detail = format!(
+                "`{name}` has no such reservation, so it has expired or was ended; if this is a pool's name, add `\"pool\": true`"
+            );
+            Problem::new(Code::Gone, detail)
         })?;
         if !is_shown_as_own(found.meta()) {
             self.principal.require(Right::Admin).map_err(|_| not_own(self.principal))?;
@@ -295,7 +312,8 @@ pub(super) async fn extend(
 ) -> Result<Json<Reserved>, Failure> {
     let call = Call::new(&service, &principal, &principal.name)?;
     let span = call.span(request.for_ms)?;
-    let found = call.find_own(&request.name, request.owner_id.as_deref(), request.token).await?;
+    let found =
+        call.find_own((&request.name, request.pool), request.owner_id.as_deref(), request.token).await?;
     Ok(call.reserved(call.run(Duration::ZERO, found.extend(span)).await?))
 }
 
@@ -317,7 +335,8 @@ pub(super) async fn end(
     Body(request): Body<EndReservation>,
 ) -> Result<(StatusCode, Json<Reservation>), Failure> {
     let call = Call::new(&service, &principal, &principal.name)?;
-    let found = call.find_own(&request.name, request.owner_id.as_deref(), request.token).await?;
+    let found =
+        call.find_own((&request.name, request.pool), request.owner_id.as_deref(), request.token).await?;
     let ending = call.shown(service.end_reservation(found).await?);
     Ok(match ending.worker {
         Some(_) => (StatusCode::ACCEPTED, Json(ending)),

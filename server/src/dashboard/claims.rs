@@ -3,15 +3,12 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use leasehold::remote::wire::millis;
-use leasehold::{ClaimView, ClockKind, Name, ReservationView};
+use leasehold::{ClaimView, Name, ReservationView};
 use leasehold_core::kit::listing::census::State;
 use serde::Serialize;
 
 use crate::http::view::{ListedClaim, known_millis, wire_claim};
 use crate::service::Service;
-
-/// A worker renews its reservation for its own TTL, and on some engines for this much longer.
-const WORK_MARGIN: Duration = Duration::from_secs(5 * 60);
 
 #[derive(Serialize)]
 pub(super) struct Claim {
@@ -70,8 +67,8 @@ impl<'a> Read<'a> {
         let work = reservation.as_ref().and_then(|view| view.worker.as_ref().and(Some(view.worker_ttl_left)));
         // A reservation that has been ended lasts only as long as its worker's lease.
         let left = if claim.is_ended_reservation() { work.unwrap_or_default() } else { claim.ttl_left };
-        // A worker renews its own claim and the reservation at different moments, so either can have more time left.
-        let is_moving = work.is_some_and(|work| left <= work * 2 + WORK_MARGIN);
+        let is_moving = reservation.as_ref().is_some_and(|view| view.is_end_moving);
+        let is_exact = service.target(name).is_ok_and(|target| target.info().lists_exact_times());
         let has_end = matches!(state, State::Reserved | State::MinimumHold) && !left.is_zero() && !is_moving;
         let mut listed = self.listed(claim, left);
         listed.reservation = reservation.map(Into::into);
@@ -79,8 +76,7 @@ impl<'a> Read<'a> {
             listed,
             state,
             held_ms: service.claims.held_since(claim.id).map(|since| millis(service.env.now().since(since))),
-            end: has_end
-                .then(|| End { epoch_ms: millis(self.began + left), at_most: !self.has_exact_ends(name) }),
+            end: has_end.then(|| End { epoch_ms: millis(self.began + left), at_most: !is_exact }),
         }
     }
 
@@ -92,13 +88,5 @@ impl<'a> Read<'a> {
         fields.ttl_left_ms = known_millis(left).map(|left| left.saturating_sub(age_ms));
         fields.payload = claim.meta.text().map(str::to_owned);
         listed
-    }
-
-    fn has_exact_ends(self, name: &Name) -> bool {
-        self.service.target(name).is_ok_and(|target| {
-            let info = target.info();
-            let has_deadlines = matches!(info.clock, ClockKind::ServerWall | ClockKind::ServerBoot);
-            has_deadlines && !info.session_per_ttl && !info.keeps_dead_claims
-        })
     }
 }

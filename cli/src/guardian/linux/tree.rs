@@ -219,7 +219,7 @@ fn parent_of(process: Pid) -> io::Result<Option<Pid>> {
     Ok(stat(process)?.and_then(|stat| stat.parent))
 }
 
-pub(crate) fn is_zombie(process: Pid) -> io::Result<bool> {
+fn is_zombie(process: Pid) -> io::Result<bool> {
     Ok(stat(process)?.is_some_and(|stat| stat.is_zombie))
 }
 

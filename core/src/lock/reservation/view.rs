@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use serde::{Serialize, Serializer};
 
 use super::mark::IdMark;
+use super::work::CLOCK_MARGIN;
 use crate::engine::ClaimView;
 use crate::name::Name;
 use crate::token::Token;
@@ -67,6 +68,10 @@ pub struct ReservationView {
     #[doc(hidden)]
     #[serde(skip)]
     pub worker_ttl_left: Duration,
+    /// Whether that worker's renewals may be moving `until`.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub is_end_moving: bool,
 }
 
 impl ReservationView {
@@ -94,6 +99,8 @@ impl ReservationView {
             payload: claim.meta.text().map(str::to_owned),
             worker: worker.map(|worker| Arc::clone(&worker.meta.owner)),
             worker_ttl_left: worker.map(|worker| worker.ttl_left).unwrap_or_default(),
+            // A worker renews its own claim and the reservation at different moments, so either can have more time left.
+            is_end_moving: worker.is_some_and(|worker| claim.ttl_left <= worker.ttl_left * 2 + CLOCK_MARGIN),
         })
     }
 }

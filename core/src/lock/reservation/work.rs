@@ -24,7 +24,7 @@ use crate::token::Token;
 /// How often a caller that has ended a reservation checks whether the work under it has stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The record engines expire a reservation by the server's clock, which no other lease on them relies on without this margin.
-const CLOCK_MARGIN: Duration = Duration::from_secs(5 * 60);
+pub(super) const CLOCK_MARGIN: Duration = Duration::from_secs(5 * 60);
 
 /// The kind of the companion that workers hold.
 const WORK: &str = "work";

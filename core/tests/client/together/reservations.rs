@@ -543,8 +543,10 @@ async fn a_call_with_an_id_leaves_the_queue_if_it_is_cancelled_before_the_answer
     let mutex = world.client.mutex("m").unwrap();
     let (_holder, reservation) = (mutex.lock().await.unwrap(), mutex.reservation("job").unwrap());
     let mut waiter = Box::pin(reservation.reserve_within(HOUR, HOUR));
-    assert!(futures_util::poll!(&mut waiter).is_pending());
-    world.expect_queues(&[2]).await;
+    tokio::select! {
+        reserved = &mut waiter => panic!("{reserved:?}"),
+        () = world.expect_queues(&[2]) => {}
+    }
     drop(waiter);
     answers.add_permits(9);
     world.expect_queues(&[1]).await;

@@ -172,6 +172,8 @@ async fn the_plain_routes_reserve_extend_read_and_end() {
     http.post("/v1/end", end).await.expect(410);
 
     let pool = json!({"name": "app/p", "owner_id": "7", "for_ms": 60_000, "one_of": ["a", "b"]});
+    http.post("/v1/reserve", pool.clone()).await.expect(200);
+    http.post("/v1/end", json!({"name": "app/p", "owner_id": "7", "pool": true})).await.expect(200);
     for _ in 0..2 {
         assert_eq!(http.post("/v1/reserve", pool.clone()).await.expect(200)["name"], "app/p/a");
     }
