@@ -100,9 +100,7 @@ def worker(server: Server, tmp_path_factory: pytest.TempPathFactory) -> Iterator
     url, directory = server("redis"), tmp_path_factory.mktemp("celery")
     example = "".join(examples(page="celery"))
     (directory / "manual.py").write_text(
-        example.replace("delay=10", "delay=0.5")
-        .replace("timeout=0,", "timeout=0, ttl=4,")
-        .replace("timeout=0)", "timeout=0, ttl=600)")
+        example.replace("delay=10", "delay=0.5").replace("timeout=0", "timeout=0, ttl=4")
     )
     env = os.environ | {
         "REDIS_URL": url,
