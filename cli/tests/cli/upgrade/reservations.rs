@@ -71,9 +71,3 @@ pub(super) fn with_an_id(fleet: &Fleet, info: &Value) {
     succeeds(fleet, Version::Released, &format!("release owned --token {token}"));
     assert_eq!(fleet.start(Version::Current, &["release", "owned", "--owner-id", "7"]).end().code(), 76);
 }
-
-/// The current client's service is the release's.
-pub(super) fn ids_are_refused(fleet: &Fleet) {
-    let ended = fleet.start(Version::Current, &["reserve", "owned", "--for", "1h", "--owner-id", "7"]).end();
-    assert!(ended.code() == 64 && ended.err.contains("the lock service is too old"), "{ended:?}");
-}

@@ -30,7 +30,8 @@ fn rolling_upgrade(mut fleet: Fleet, engine: &str, engine_url: &str) {
     jobs::share_runs(&fleet);
     pools::share(&fleet, &info);
     reservations::share(&fleet, &info);
-    reservations::ids_are_refused(&fleet);
+    let owned = fleet.start(Current, &["reserve", "owned", "--for", "1h", "--owner-id", "7"]).end();
+    assert!(owned.code() == 64 && owned.err.contains("the lock service is too old"), "{owned:?}");
 
     // A hold outlives its replica. The release takes effect only if the other version derives the same claim id from the key.
     for ((first, second), survivor) in ORDERS.into_iter().zip([new, old]) {
