@@ -59,6 +59,10 @@ fn waits(server: &Server) -> usize {
     calls.map_or(0, |(calls, _)| calls.parse().unwrap())
 }
 
+fn lists_slow_replicas(master: &Server) -> bool {
+    master.keys().iter().any(|key| key.ends_with(".replicas"))
+}
+
 /// Whether a new process gets a lock with its first request.
 async fn grants_at_once(master: &Server, id: u128) -> bool {
     engine(master).await.try_join(claim(&format!("new/{id}"), id)).await.is_ok()
@@ -200,7 +204,12 @@ async fn a_silent_replica_delays_grants_once_and_costs_no_holder_its_lock() {
 
     follower.server.resume().unwrap();
     until("the replica has caught up", async || follower.server.get("lock:new/2").is_some()).await;
-    until("the master knows that", async || !master.ask("INFO replication").text().contains("lag=8")).await;
+    // A round that ran while it was catching up may have listed it as slow, and only a later round takes that back.
+    until("a round has found it live", async || {
+        let is_live = || master.ask("INFO replication").text().contains("lag=0");
+        is_live() && engine.try_join(claim("again", 4)).await.is_ok() && !lists_slow_replicas(&master)
+    })
+    .await;
     Findings::of(&engine).await.passes(&["replication"]);
     follower.link.hold_way(Way::ToClient);
     assert!(!grants_at_once(&master, 3).await, "it counts again");
@@ -210,7 +219,7 @@ async fn a_silent_replica_delays_grants_once_and_costs_no_holder_its_lock() {
 async fn a_replica_that_answers_but_stays_behind_is_dropped_for_all_until_it_recovers() {
     let master = Server::start().unwrap();
     let (follower, engine) = (Follower::of(&master).await, engine(&master).await);
-    let is_listed = || master.keys().iter().any(|key| key.ends_with(".replicas"));
+    let is_listed = || lists_slow_replicas(&master);
     follower.link.delay(3 * SECOND, Duration::ZERO);
     follower.is_named_by(&engine.try_join(claim("r", 1)).await.unwrap_err());
     token(&ask(async || engine.try_join(claim("r", 1)).await).await);
