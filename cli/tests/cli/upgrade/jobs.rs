@@ -90,7 +90,7 @@ fn retries_stopped_run(fleet: &Fleet, (first, second): (Version, Version)) {
     let mut runner = fleet.run(first, name, &options, script);
     runner.says("trapped");
     runner.signal(Signal::SIGTERM);
-    assert_eq!(runner.end().code(), 0);
+    assert_eq!(runner.end().code(), if matches!(first, Version::Current) { 143 } else { 0 });
     assert_eq!(fleet.json(first, &["history", name, "--json"])["runs"][0]["stopped"], true);
 
     assert_eq!(outcomes(fleet, second, name), ["failed"]);
