@@ -29,8 +29,9 @@ pub(crate) struct Length {
     #[arg(long = "for", value_name = "TIME", value_parser = parse_span, allow_hyphen_values = true)]
     span: Option<Duration>,
 
-    /// Keep the lock reserved until this time, such as '2027-03-01 09:00', or 17:00 on the current date; the zone is the host's,
-    /// unless one follows, as in '17:00[Europe/Berlin]'
+    /// Keep the lock reserved until this time, such as '2027-03-01 09:00' or 17:00
+    ///
+    /// A time without a date means the same day. It is in the host's zone unless you name one, as in '17:00[Europe/Berlin]'.
     #[arg(long, value_name = "WHEN", value_parser = parse_time)]
     until: Option<SystemTime>,
 }

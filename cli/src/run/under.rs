@@ -32,7 +32,7 @@ pub(super) async fn find(Session { client, plan, .. }: &Session) -> Result<Optio
     let mutex = |name: &Name| Ok::<_, Failure>(on_terms!(client.mutex(name.as_str())?, plan));
     let found = match &plan.reservation {
         Some(key) => reservation::find(client, &mutex(&plan.name)?, key).await?,
-        None if plan.at_least.is_some() => return Ok(None),
+        None if plan.at_least.is_some() || !plan.members.is_empty() => return Ok(None),
         None => {
             let Some((name, token)) = nested::nearest_of(plan.locks()) else { return Ok(None) };
             let (weight, capacity) = nested::share(plan.mode);

@@ -166,9 +166,9 @@ fn a_run_inside_works_under_the_reservation_and_a_third_level_fails() {
 }
 
 #[test]
-fn a_run_of_a_pool_inside_works_under_the_reserved_member() {
+fn a_run_of_a_pool_inside_takes_a_further_member() {
     let world = World::new();
-    succeeds(&world, "reserve gpu --one-of b --owner-id 7 --for 1h");
+    succeeds(&world, "reserve gpu --one-of a --owner-id 7 --for 1h");
     let nested =
         world.run(&["gpu", "--owner-id", "7"], "$LH run gpu --one-of a,b -c 'echo $LEASEHOLD_MEMBER'").end();
     assert_eq!((nested.code(), &*nested.out), (0, "b\n"), "{nested:?}");
