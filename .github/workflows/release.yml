@@ -1,4 +1,4 @@
-# Builds, tries and publishes a release when a tag vVERSION is pushed. CONTRIBUTING.md lists what the owner must set up first.
+# Builds, tries and publishes a release when a tag vVERSION is pushed. docs/releasing.md lists what the owner must set up first.
 name: release
 on:
   push:

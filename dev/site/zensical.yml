@@ -120,10 +120,12 @@ nav:
       - Python, asyncio: python/aio.md
       - Python, other modules: python/modules.md
   - Project:
-      - Changelog and upgrading: CHANGELOG.md
+      - CHANGELOG.md
+      - docs/upgrading.md
       - dev/compat/README.md
       - docs/benchmarks.md
       - ARCHITECTURE.md
       - docs/adr/README.md
       - SECURITY.md
       - CONTRIBUTING.md
+      - docs/releasing.md
