@@ -190,16 +190,25 @@ pub(super) fn share_old_keys(mut fleet: Fleet) {
         }
     };
     alternate(0..12, 0, true);
-    // The companion holds 1,000 keys. The library fills it faster than the command would.
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let job = leasehold::connect(&url).await.unwrap().job("keys").unwrap();
-        for key in 12..998 {
-            let ran = job.clone().once_for(&key.to_string()).run(async |_| Ok::<(), ()>(())).await.unwrap();
-            assert!(matches!(ran, Ran::Here { .. }), "{ran:?}");
-        }
-    });
+    // The library runs keys faster than the command would.
+    let fill = |keys: Range<usize>| {
+        tokio::runtime::Runtime::new().unwrap().block_on(async {
+            let job = leasehold::connect(&url).await.unwrap().job("keys").unwrap();
+            for key in keys {
+                let ran =
+                    job.clone().once_for(&key.to_string()).run(async |_| Ok::<(), ()>(())).await.unwrap();
+                assert!(matches!(ran, Ran::Here { .. }), "{ran:?}");
+            }
+        });
+    };
+    // The archive begins at 1,000 keys, and the companion then keeps about 50.
+    fill(12..998);
     alternate(998..1008, 0, true);
+    fill(1008..1100);
+    alternate(1100..1160, 0, true);
     for shift in [0, 1] {
-        alternate(0..12, shift, false);
+        for keys in [0..12, 995..1010, 1090..1115] {
+            alternate(keys, shift, false);
+        }
     }
 }

@@ -14,7 +14,8 @@ use xxhash_rust::xxh64::xxh64;
 
 use super::attempt::fenced_out;
 use super::companion::{self, Companion, Key};
-use super::history::{History, VERSION, decode};
+use super::format::{Unknown, VERSION, decode, encode};
+use super::history::{History, KEYED_RUNS_KEPT};
 use super::{Job, JobStore};
 use crate::error::Result;
 use crate::lock::Lease;
@@ -42,11 +43,21 @@ struct Index {
 }
 
 #[derive(Default, Serialize, Deserialize)]
+struct StoredIndex {
+    #[serde(flatten)]
+    index: Index,
+    #[serde(flatten)]
+    unknown: Unknown,
+}
+
+#[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Page {
     version: u32,
     id: u64,
     keys: Vec<Key>,
+    #[serde(flatten)]
+    unknown: Unknown,
 }
 
 impl Index {
@@ -103,28 +114,29 @@ impl<'a> Archive<'a> {
         companion::with_suffix(self.job, &format!("{ARCHIVE_SUFFIX}{number}{JOB_SUFFIX}"), SUFFIX_BYTES)
     }
 
-    /// A page's text and its keys. `None` if the page belongs to a later archive.
-    async fn page(&self, number: u32) -> Result<Option<(Option<String>, Vec<Key>)>> {
+    /// A page's text and its content. `None` if the page belongs to a later archive.
+    async fn page(&self, number: u32) -> Result<Option<(Option<String>, Page)>> {
         let text = self.store.read(&self.name(Some(number))).await?;
-        let Page { id, keys, .. } = self.decode(text.as_deref())?;
-        Ok((id <= self.index.id).then(|| (text, if id == self.index.id { keys } else { Vec::new() })))
+        let (page, id): (Page, _) = (self.decode(text.as_deref())?, self.index.id);
+        let empty = Page { version: VERSION, id, ..Page::default() };
+        Ok((page.id <= id).then(|| (text, if page.id == id { page } else { empty })))
     }
 
     async fn find(&self, hash: Option<u64>) -> Result<Option<Key>> {
         let Some(hash) = hash else { return Ok(None) };
         let page = self.page(self.index.page_of(hash)).await?;
-        Ok(page.and_then(|(_, keys)| keys.into_iter().find(|key| key.hash == hash)))
+        Ok(page.and_then(|(_, page)| page.keys.into_iter().find(|key| key.hash == hash)))
     }
 
     /// Replaces a page by compare-and-set. A page without keys is removed.
-    async fn write_page(&self, number: u32, old: Option<String>, keys: Vec<Key>) -> Result<bool> {
-        let page = Page { version: VERSION, id: self.index.id, keys };
-        let new = (!page.keys.is_empty()).then(|| to_record(&page));
+    async fn write_page(&self, number: u32, old: Option<String>, page: Page) -> Result<bool> {
+        let new = (!page.keys.is_empty()).then(|| encode(page, |page| vec![&mut page.unknown]));
         Ok(old == new || self.store.swap(&self.name(Some(number)), old.as_deref(), new.as_deref()).await?)
     }
 
     async fn write_index(&mut self, index: Index) -> Result<bool> {
-        let new = Some(to_record(&index));
+        let stored = StoredIndex { index, ..self.decode(self.text.as_deref())? };
+        let new = Some(encode(stored, |stored| vec![&mut stored.unknown]));
         let is_written = index == self.index
             || self.store.swap(&self.name(None), self.text.as_deref(), new.as_deref()).await?;
         (self.index, self.text) = (index, new);
@@ -134,7 +146,8 @@ impl<'a> Archive<'a> {
     /// Merges keys into a page, and drops the keys that `index` puts into another page. Returns how many keys the page then has,
     /// or `None` after a conflict.
     async fn merge(&self, index: Index, number: u32, new: Vec<Key>) -> Result<Option<usize>> {
-        let Some((text, mut keys)) = self.page(number).await? else { return Ok(None) };
+        let Some((text, mut page)) = self.page(number).await? else { return Ok(None) };
+        let keys = &mut page.keys;
         keys.extend(new);
         keys.retain(|key| index.page_of(key.hash) == number);
         keys.sort_unstable_by_key(|key| {
@@ -142,17 +155,20 @@ impl<'a> Archive<'a> {
         });
         keys.dedup_by_key(|key| key.hash);
         let count = keys.len();
-        Ok(self.write_page(number, text, keys).await?.then_some(count))
+        Ok(self.write_page(number, text, page).await?.then_some(count))
     }
 
     /// Copies the oldest pending keys into their pages, and adds a page if one is full. Returns the index that commits this, or
     /// `None` after a conflict.
     async fn copy(&self, companion: &Companion) -> Result<Option<Index>> {
         let (mut index, mut batch) = (self.index, BTreeMap::<u32, Vec<Key>>::new());
-        for (nth, key) in companion.keys.iter().enumerate() {
-            if key.token.get() < self.index.pending {
-                continue;
-            }
+        let pending =
+            companion.keys.iter().enumerate().filter(|(_, key)| key.token.get() >= self.index.pending);
+        // The companion keeps that many keys anyway, so they can wait, and are then copied together.
+        if pending.clone().count() <= KEYED_RUNS_KEPT {
+            return Ok(Some(index));
+        }
+        for (nth, key) in pending {
             let page = index.page_of(key.hash);
             let has_room = batch.len() < PAGES_AT_ONCE as usize || batch.contains_key(&page);
             // The last key stays pending, because the end of its run may still be recorded.
@@ -168,9 +184,9 @@ impl<'a> Archive<'a> {
         if counts.into_iter().any(|count| count > PAGE_KEYS) {
             // The new page takes half of the keys of an older one, which drops them at its first change after the commit.
             let new = index.pages;
-            let Some((_, keys)) = self.page(new - (1 << new.ilog2())).await? else { return Ok(None) };
+            let Some((_, older)) = self.page(new - (1 << new.ilog2())).await? else { return Ok(None) };
             index.pages = new.saturating_add(1);
-            return Ok(self.merge(index, new, keys).await?.map(|_| index));
+            return Ok(self.merge(index, new, older.keys).await?.map(|_| index));
         }
         Ok(Some(index))
     }
@@ -178,10 +194,10 @@ impl<'a> Archive<'a> {
     /// Returns the old keys of a page, and removes them if `removes` is set.
     async fn sift(&self, number: u32, is_old: impl Fn(&Key) -> bool, removes: bool) -> Result<Vec<Key>> {
         let mut found = Vec::new();
-        while let Some((text, keys)) = self.page(number).await? {
-            let (old, kept): (Vec<_>, _) = keys.into_iter().partition(&is_old);
-            found.extend(old.into_iter().filter(|key| self.index.page_of(key.hash) == number));
-            if !removes || self.write_page(number, text, kept).await? {
+        while let Some((text, mut page)) = self.page(number).await? {
+            let old = page.keys.extract_if(.., |key| is_old(key));
+            found.extend(old.filter(|key| self.index.page_of(key.hash) == number));
+            if !removes || self.write_page(number, text, page).await? {
                 break;
             }
         }
@@ -197,10 +213,6 @@ impl<'a> Archive<'a> {
         }
         self.store.swap(&name, Some(&text), None).await.map(|_| true)
     }
-}
-
-fn to_record(record: &impl Serialize) -> String {
-    serde_json::to_string(record).expect("it has only text and numbers")
 }
 
 impl Job {
@@ -244,7 +256,7 @@ impl Job {
             join(archive.copy(&history.companion), archive.find(self.unknown_key(history))).await;
         let (Some(index), found) = (index?, found?) else { return Ok(false) };
         history.companion.keys.extend(found);
-        history.companion.mark_archive();
+        history.companion.mark_archive(index.pending);
         archive.write_index(Index { token, ..index }).await
     }
 

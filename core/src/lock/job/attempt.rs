@@ -1,10 +1,12 @@
 //! One call of a job, in steps: check the record, record the start under the lock, record the end.
 
+use std::mem::take;
 use std::ops::ControlFlow;
 use std::time::{Duration, SystemTime};
 
 use super::calendar::{Calendar, timestamp};
 use super::companion::StoredCalendar;
+use super::format::Unknown;
 use super::history::{End, History, RUNS_KEPT, Run, StoredRun, exception_label, owner_label, to_millis};
 use super::records::{Change, Scope, Texts};
 use super::schedule::{Occurrence, Schedule};
@@ -326,7 +328,7 @@ impl Attempt {
             ] {
                 warnings.extend(warning.filter(|warning| !warnings.contains(warning)));
             }
-            history.companion.make_room(job.schedule.key());
+            history.companion.make_room(job.schedule.key(), &history.runs);
             written = Some((run.clone(), texts.main.clone()));
             let records = self.records(history, &run);
             let started = self.started(run, texts.main.clone(), &records, &warnings);
@@ -363,7 +365,8 @@ impl Attempt {
         if stored.as_ref().is_some_and(|old| old.expression == expression && old.zone == zone) {
             return None;
         }
-        let old = stored.replace(StoredCalendar { expression, zone, since_ms: due_ms, has_warned: false })?;
+        let new = StoredCalendar { expression, zone, since_ms: due_ms, ..StoredCalendar::default() };
+        let old = stored.replace(new)?;
         // Another spelling of the same times needs no warning.
         let last = history.last_scheduled().filter(|last| calendar.own_slot(last).is_none())?;
         Some(format!(
@@ -407,8 +410,7 @@ impl Attempt {
     fn loss_of_keys(&self, history: &History) -> Option<String> {
         history.companion.has_lost_archive.then(|| {
             format!(
-                "the records with all but the last 1,000 keys of `{}` are gone, so those keys can run again; check whether the server \
-                 has lost data",
+                "the records with the older keys of `{}` are gone, so those keys can run again; check whether the server has lost data",
                 self.job.name
             )
         })
@@ -424,7 +426,8 @@ impl Attempt {
             || history.companion.calendar.is_some()
             || self.job.attempts.is_some()
             || has_many_keys;
-        Texts::new(Some(history.to_record()), is_needed.then(|| history.companion.into_record(run)))
+        let companion = is_needed.then(|| take(&mut *history.companion).into_record(run));
+        Texts::new(Some(history.into_record()), companion)
     }
 
     fn new_run(&self, lease: &Lease, start_ms: u64, occurrence: &Occurrence) -> Run {
@@ -444,6 +447,7 @@ impl Attempt {
             stopped: false,
             exception: None,
             time_limit_ms: None,
+            unknown: Unknown::default(),
         }))
     }
 
@@ -539,8 +543,8 @@ impl Started {
                 let message = "a later run has started, or the job's record was removed";
                 return Err(Error::new(ErrorKind::Lost, "job", message).with("job", &job.name));
             };
-            *last = ended.clone();
-            Ok(Change::Write(Texts::new(Some(history.to_record()), None), ()))
+            *last.0 = StoredRun { unknown: take(&mut last.0.unknown), ..(*ended.0).clone() };
+            Ok(Change::Write(Texts::new(Some(history.into_record()), None), ()))
         };
         job.update(Scope::Main(record), change).await
     }

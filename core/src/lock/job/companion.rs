@@ -1,7 +1,7 @@
-//! The companion: a job's second record, `NAME#leasehold-job`. It stores the job's calendar, its last 1,000 keys, and how often
+//! The companion: a job's second record, `NAME#leasehold-job`. It stores the job's calendar, its latest keys, and how often
 //! each occurrence was started.
 //!
-//! These cannot go into the main record, because the last release drops unknown fields when it writes it. A start
+//! These cannot go into the main record, because release 0.9 drops unknown fields when it writes it. A start
 //! writes the companion first. The companion summarizes only runs that the main record already has, so a crash between the
 //! two writes cannot mark an occurrence as settled.
 
@@ -10,7 +10,8 @@ use std::collections::HashSet;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh64::xxh64;
 
-use super::history::{End, KEYS_KEPT, RUNS_KEPT, Run, StoredRun, VERSION};
+use super::format::{Unknown, VERSION, encode};
+use super::history::{End, KEYS_KEPT, RUNS_KEPT, Run, StoredRun};
 use crate::name::{JOB_SUFFIX, NAME_BYTES_MAX, Name};
 use crate::token::Token;
 
@@ -57,9 +58,14 @@ pub(super) struct Companion {
     /// Whether this start has found that the archive is gone.
     #[serde(skip)]
     pub(super) has_lost_archive: bool,
+    /// The archive has all keys with a token below this one, according to the index that this start has committed.
+    #[serde(skip)]
+    archived_below: u64,
+    #[serde(flatten)]
+    unknown: Unknown,
 }
 
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub(super) struct StoredCalendar {
     pub(super) expression: String,
     pub(super) zone: String,
@@ -68,6 +74,8 @@ pub(super) struct StoredCalendar {
     /// Whether a start has already warned that this calendar is ambiguous.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_warned: bool,
+    #[serde(flatten)]
+    pub(super) unknown: Unknown,
 }
 
 /// The last run for one `once_for` key. It is stored as 43 hexadecimal digits, so that [`KEYS_KEPT`] of these
@@ -180,7 +188,9 @@ impl Companion {
         self.warned_ms.is_some_and(|bits| bits & HAS_ARCHIVE != 0)
     }
 
-    pub(super) fn mark_archive(&mut self) {
+    /// Notes that the archive has all keys with a token below `pending`.
+    pub(super) fn mark_archive(&mut self, pending: u64) {
+        self.archived_below = pending;
         *self.warned_ms.get_or_insert(0) |= HAS_ARCHIVE;
     }
 
@@ -189,13 +199,16 @@ impl Companion {
         self.has_archive() || self.keys.len() >= KEYS_KEPT
     }
 
-    /// How many of the oldest keys a start drops, depending on whether it adds one.
+    /// How many of the oldest keys do not fit, depending on whether a start adds one.
     pub(super) fn excess(&self, adds_key: bool) -> usize {
         (self.keys.len() + usize::from(adds_key)).saturating_sub(KEYS_KEPT)
     }
 
-    /// Drops the oldest keys to make room for the one that starts now. They must be in the archive.
-    pub(super) fn make_room(&mut self, key: Option<&str>) {
+    /// Drops the archived keys, except for those of `runs` and the one that starts now, whose counts can still change. Then it drops
+    /// the oldest keys that do not fit, which must be in the archive too.
+    pub(super) fn make_room(&mut self, key: Option<&str>, runs: &[Run]) {
+        let in_use: Vec<_> = runs.iter().filter_map(Run::key).chain(key).map(hash).collect();
+        self.keys.retain(|key| key.token.get() >= self.archived_below || in_use.contains(&key.hash));
         let excess = self.excess(key.is_some_and(|key| self.key(key).is_none()));
         self.keys.drain(..excess);
     }
@@ -203,7 +216,14 @@ impl Companion {
     /// The record that the start of `run` writes.
     pub(super) fn into_record(self, run: &Run) -> String {
         let runs = vec![summary("leasehold", run.token(), run.0.start_ms, End::Succeeded)];
-        serde_json::to_string(&Self { version: VERSION, runs, ..self }).expect("it has only text and numbers")
+        Self { version: VERSION, runs, ..self }.encode()
+    }
+
+    fn encode(self) -> String {
+        encode(self, |companion| {
+            let calendar = companion.calendar.iter_mut().map(|calendar| &mut calendar.unknown);
+            calendar.chain([&mut companion.unknown]).collect()
+        })
     }
 }
 
@@ -212,14 +232,14 @@ impl Companion {
 pub(super) fn with_warning(record: &str, due_ms: u64) -> Option<String> {
     let old: Companion = serde_json::from_str(record).ok()?;
     let warned_ms = Some(due_ms | (old.warned_ms.unwrap_or(0) & HAS_ARCHIVE));
-    serde_json::to_string(&Companion { warned_ms, ..old }).ok()
+    Some(Companion { warned_ms, ..old }.encode())
 }
 
 /// Returns `record` without the keys that have these hashes. `None` if the record is damaged.
 pub(super) fn without_keys(record: &str, hashes: &HashSet<u64>) -> Option<String> {
     let mut companion: Companion = serde_json::from_str(record).ok()?;
     companion.keys.retain(|key| !hashes.contains(&key.hash));
-    serde_json::to_string(&companion).ok()
+    Some(companion.encode())
 }
 
 fn summary(owner: &str, token: Token, start_ms: u64, end: End) -> StoredRun {
@@ -238,6 +258,7 @@ fn summary(owner: &str, token: Token, start_ms: u64, end: End) -> StoredRun {
         stopped: false,
         exception: None,
         time_limit_ms: None,
+        unknown: Unknown::default(),
     }
 }
 
@@ -262,6 +283,7 @@ mod tests {
             zone: "z".repeat(255),
             since_ms: u64::MAX,
             has_warned: true,
+            unknown: Unknown::default(),
         });
         let companion = Companion { calendar, keys: vec![key; KEYS_KEPT], ..Companion::default() };
         let record = companion.into_record(&Run(Box::new(summary("a", token, u64::MAX, End::Failed))));

@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::calendar::implied_due;
 use super::companion::Companion;
+use super::format::{Unknown, VERSION, decode, encode};
 use super::local::LocalTime;
 use crate::engine::QueueView;
-use crate::error::{Error, ErrorKind, Result};
+use crate::error::Result;
 use crate::name::Name;
 use crate::token::Token;
 use crate::url::format_duration;
@@ -19,12 +20,10 @@ use crate::url::format_duration;
 pub const RUNS_KEPT: usize = 20;
 /// A job with more [keys](super::Job::once_for) than this stores them in further records, and a call sends a few more requests.
 pub const KEYS_KEPT: usize = 1000;
-/// The main record keeps the last run of this many keys. Older keys are only in the companion record.
-const KEYED_RUNS_KEPT: usize = 50;
+/// The main record keeps the last run of this many keys. Older keys are only in the companion record or the archive.
+pub(super) const KEYED_RUNS_KEPT: usize = 50;
 /// The longest key, in bytes of UTF-8. A longer owner or [exception type](Run::exception) is cut to the same length.
 pub const KEY_BYTES_MAX: usize = 100;
-
-pub(super) const VERSION: u32 = 1;
 
 /// How a run ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -103,6 +102,8 @@ pub(super) struct StoredRun {
     /// Only with an `end` of `LockLost`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) time_limit_ms: Option<u64>,
+    #[serde(flatten)]
+    pub(super) unknown: Unknown,
 }
 
 fn token<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Token, D::Error> {
@@ -189,13 +190,16 @@ impl Run {
 pub struct History {
     pub(super) runs: Vec<Run>,
     pub(super) companion: Box<Companion>,
+    unknown: Unknown,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Stored<R> {
+struct Stored {
     version: u32,
     #[serde(default)]
-    runs: R,
+    runs: Vec<Box<StoredRun>>,
+    #[serde(flatten)]
+    unknown: Unknown,
 }
 
 impl History {
@@ -205,11 +209,11 @@ impl History {
     /// [`Unsupported`](ErrorKind::Unsupported) if a newer version of leasehold wrote it, and [`Corrupt`](ErrorKind::Corrupt)
     /// if it is damaged.
     pub fn parse(name: &Name, record: &str) -> Result<Self> {
-        let runs: Vec<_> =
-            decode::<Stored<Vec<Box<StoredRun>>>>(name, record)?.runs.into_iter().map(Run).collect();
+        let Stored { runs, unknown, .. } = decode(name, record)?;
+        let runs: Vec<_> = runs.into_iter().map(Run).collect();
         let mut companion = Box::<Companion>::default();
         companion.count(&runs);
-        Ok(Self { runs, companion })
+        Ok(Self { runs, companion, unknown })
     }
 
     pub(super) fn with_companion(mut self, name: &Name, record: Option<&str>) -> Result<Self> {
@@ -227,9 +231,15 @@ impl History {
         Ok(self)
     }
 
-    pub(super) fn to_record(&self) -> String {
-        let runs: Vec<_> = self.runs.iter().map(|run| &run.0).collect();
-        serde_json::to_string(&Stored { version: VERSION, runs }).expect("a run has only text and numbers")
+    /// The main record.
+    pub(super) fn into_record(self) -> String {
+        let runs = self.runs.into_iter().map(|run| run.0).collect();
+        encode(Stored { version: VERSION, runs, unknown: self.unknown }, |stored| {
+            let runs = stored.runs.iter_mut().flat_map(|run| {
+                run.local.iter_mut().map(|local| &mut local.unknown).chain([&mut run.unknown])
+            });
+            runs.chain([&mut stored.unknown]).collect()
+        })
     }
 
     /// The runs, oldest first. Their tokens never fall.
@@ -263,21 +273,6 @@ impl History {
     }
 }
 
-pub(super) fn decode<T: serde::de::DeserializeOwned>(name: &Name, record: &str) -> Result<T> {
-    let corrupt = |cause: serde_json::Error| {
-        let message = "the job's record is damaged; restore it from a backup, or remove it with `leasehold history --forget`";
-        Error::new(ErrorKind::Corrupt, "job", message).with("job", name).with_source(cause)
-    };
-    let version = serde_json::from_str::<Stored<serde::de::IgnoredAny>>(record).map_err(corrupt)?.version;
-    if version != VERSION {
-        let message = format!(
-            "the job's record has format {version}, and this release reads {VERSION}; upgrade leasehold"
-        );
-        return Err(Error::new(ErrorKind::Unsupported, "job", message).with("job", name));
-    }
-    serde_json::from_str(record).map_err(corrupt)
-}
-
 pub(super) fn to_millis(time: SystemTime) -> u64 {
     time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_millis() as u64
 }
@@ -302,6 +297,7 @@ pub(super) fn exception_label(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::error::ErrorKind;
     use crate::job::RECORD_BYTES_MAX;
 
     fn parse(record: &str) -> Result<History> {
@@ -318,7 +314,7 @@ mod tests {
         let history = parse(record).unwrap();
         let ends: Vec<_> = history.runs().iter().map(Run::end).collect();
         assert_eq!(ends, [Some(End::Exit(0)), Some(End::LockLost), None]);
-        assert_eq!(history.to_record(), record);
+        assert_eq!(history.into_record(), record);
     }
 
     #[test]
@@ -355,6 +351,7 @@ mod tests {
                 stopped: !End::is_success(end),
                 exception: (end == End::Failed).then(|| exception_label(&"\"".repeat(1000))),
                 time_limit_ms: None,
+                unknown: Unknown::default(),
             }))
         };
         let (mut history, failure) = (History::default(), End::Failed);
@@ -363,6 +360,6 @@ mod tests {
         (0..200).for_each(|key| history.push(run(Some(key.min(99)), None, failure)));
         assert_eq!(history.runs().len(), 2 + (KEYED_RUNS_KEPT - 1) + RUNS_KEPT);
         assert!(history.last_success().is_some() && history.last_scheduled().is_some());
-        assert!(history.to_record().len() <= RECORD_BYTES_MAX);
+        assert!(history.into_record().len() <= RECORD_BYTES_MAX);
     }
 }

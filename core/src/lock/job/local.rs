@@ -5,6 +5,7 @@ use jiff::tz::TimeZone;
 use serde::{Deserialize, Serialize};
 
 use super::calendar::{Calendar, Slot, timestamp};
+use super::format::Unknown;
 use super::history::{History, Run};
 use super::zone::{self, Source};
 
@@ -17,6 +18,8 @@ pub(super) struct LocalTime {
     zone: String,
     /// The date and the time, counted as if they were in UTC.
     ms: u64,
+    #[serde(flatten)]
+    pub(super) unknown: Unknown,
 }
 
 impl Calendar {
@@ -28,7 +31,8 @@ impl Calendar {
     /// skips, this is the time in the expression, and not the end of the gap.
     pub(super) fn local_time(&self, due: u64) -> Option<LocalTime> {
         let shown = due.checked_add_signed(self.offset_ms(due)).filter(|_| self.has_fixed_times)?;
-        Some(LocalTime { zone: self.zone().to_owned(), ms: self.in_zone(TimeZone::UTC).at_or_before(shown)? })
+        let ms = self.in_zone(TimeZone::UTC).at_or_before(shown)?;
+        Some(LocalTime { zone: self.zone().to_owned(), ms, unknown: Unknown::default() })
     }
 
     /// The slot with the run's local time, if the run had this zone, but with other rules.

@@ -25,6 +25,7 @@ mod attempt;
 mod calendar;
 mod companion;
 mod dialect;
+mod format;
 mod history;
 mod local;
 mod old;

@@ -125,7 +125,7 @@ impl Client {
                 run.0.key.take_if(|key| keys.contains(&hash(key)));
             }
             let companion = texts.companion.as_deref().and_then(|text| companion::without_keys(text, &keys));
-            Ok(Change::Write(Texts::new(Some(stored.to_record()), companion), history))
+            Ok(Change::Write(Texts::new(Some(stored.into_record()), companion), history))
         });
         let companion = history.await?.companion;
         if companion.needs_archive() {

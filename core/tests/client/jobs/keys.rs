@@ -197,20 +197,128 @@ async fn no_key_is_lost_if_a_start_dies_at_any_write_while_the_archive_is_create
 }
 
 #[tokio::test]
+async fn a_run_moves_few_bytes_once_the_job_has_an_archive() {
+    let stream = Stream::new("job");
+    stream.fill(1300).await;
+    stream.cost();
+    assert_eq!(stream.runs(2000..2100).await, 100);
+    let [requests, bytes] = stream.cost().map(|sum| sum / 100);
+    assert!(requests <= 12 && bytes <= 80_000, "a run takes {requests} requests and {bytes} bytes");
+    assert_eq!(stream.runs((0..1300).step_by(13).chain(2000..2100)).await, 0);
+}
+
+/// Old and new keys are called in any order. Starts die at any write, work fails, and old keys are removed in between.
+#[tokio::test]
+async fn a_short_companion_loses_no_result_and_no_attempt() {
+    let (stream, mut random) = (Stream::new("job"), StdRng::seed_from_u64(1));
+    let Hosts { client, wall } = &stream.hosts;
+    stream.fill(1100).await;
+    wall.0.store(EPOCH + 2 * DAY, SeqCst);
+    // For each key, how often it has started, and whether a success is recorded.
+    let mut model = [(0, false); 200];
+    let mut call = async |key: usize, swaps: i64, succeeds: bool| {
+        let (starts, is_done) = &mut model[key];
+        let (may_start, mut has_started) = (!*is_done && *starts < 3, false);
+        stream.store.swaps_left.store(swaps, SeqCst);
+        let job = stream.job(5000 + key).attempts(3);
+        let ran = job.run(|_| {
+            has_started = true;
+            std::future::ready(if succeeds { Ok(()) } else { Err(()) })
+        });
+        let ran = ran.await;
+        let has_died = swaps >= 0 && stream.store.swaps_left.load(SeqCst) < 0;
+        stream.store.swaps_left.store(-1, SeqCst);
+        assert!(
+            has_started == may_start || has_died && may_start,
+            "key {key} after {starts} starts: {ran:?}"
+        );
+        assert_eq!(matches!(ran, Ok(Ran::Elsewhere(_))), *is_done, "key {key}: {ran:?}");
+        *starts += usize::from(has_started);
+        *is_done |= has_started && succeeds && !has_died;
+    };
+    for round in 0..4 {
+        let removal = async {
+            let listed = client.old_jobs(&Name::new("job").unwrap(), Duration::from_millis(DAY)).await;
+            client.old_keys(&listed.unwrap().remove(0).unwrap(), round == 2).await.unwrap()
+        };
+        assert_eq!(removal.await, if round > 2 { 0 } else { 1100 - usize::from(round == 0) });
+        for _ in 0..150 {
+            call(random.random_range(0..200), random.random_range(-6..11), random.random_bool(0.4)).await;
+        }
+    }
+    for key in 0..200 {
+        call(key, -1, true).await;
+    }
+}
+
+#[tokio::test]
+async fn every_writer_keeps_the_fields_of_a_later_release() {
+    let stream = Stream::new("job");
+    let Hosts { client, wall } = &stream.hosts;
+    let later = json!({ "list": [u64::MAX, null], "text": "é" });
+    // Adds a field to each record, and to the last run of the main record.
+    let extend = async || {
+        for (name, old) in stream.records().await {
+            let mut record: Value = serde_json::from_str(&old).unwrap();
+            record["later"] = later.clone();
+            if name.as_str() == "job" {
+                record["runs"].as_array_mut().unwrap().last_mut().unwrap()["later"] = later.clone();
+            }
+            assert!(stream.store.swap(&name, Some(&old), Some(&record.to_string())).await.unwrap());
+        }
+    };
+    stream.fill(1100).await;
+    wall.0.store(EPOCH + 2 * DAY, SeqCst);
+    assert_eq!(stream.runs(2000..2090).await, 90);
+    let (guard, started) = start(client, &stream.job(3000)).await;
+    extend().await;
+    let before = stream.records().await;
+    started.finish(End::Succeeded).await.unwrap();
+    guard.release().await.unwrap();
+    assert_eq!(stream.runs(4000..4040).await, 40);
+    let listed = client.old_jobs(&Name::new("job").unwrap(), Duration::from_millis(DAY)).await;
+    assert_eq!(client.old_keys(&listed.unwrap().remove(0).unwrap(), true).await.unwrap(), 1100);
+    let after = stream.records().await;
+    assert_eq!(after.len(), before.len());
+    for ((name, old), (_, new)) in before.iter().zip(&after) {
+        let record: Value = serde_json::from_str(new).unwrap();
+        assert!(old != new && record["later"] == later, "{name}: {new}");
+    }
+    let main: Value = serde_json::from_str(&after[0].1).unwrap();
+    let run = main["runs"].as_array().unwrap().iter().find(|run| run["key"] == "3000").unwrap();
+    assert!(run["later"] == later && run["end"] == "succeeded", "{run}");
+}
+
+#[tokio::test]
+async fn unknown_fields_give_way_only_if_the_record_would_be_too_long() {
+    let (stream, name) = (Stream::new("job"), Name::new("job").unwrap());
+    let long = "x".repeat(leasehold_core::job::RECORD_BYTES_MAX - 1000);
+    let run = json!({ "owner": "later", "token": 1, "start_ms": EPOCH, "key": "0", "end": "succeeded", "long": long });
+    let record = json!({ "version": 1, "runs": [run], "short": 7 }).to_string();
+    assert!(stream.store.swap(&name, None, Some(&record)).await.unwrap());
+    for (keys, has_long) in [(1..3, true), (3..15, false)] {
+        assert_eq!(stream.runs(keys.clone()).await, keys.len());
+        let record = stream.store.read(&name).await.unwrap().unwrap();
+        assert!(record.contains(&long) == has_long && record.contains(r#""short":7"#));
+    }
+    assert_eq!(stream.runs(0..15).await, 0);
+}
+
+#[tokio::test]
+#[ignore = "long: runs 1,100 keys with a full companion"]
 async fn runs_under_one_lease_are_archived() {
     let stream = Stream::new("job");
     stream.run_as_0_8(0..KEYS_KEPT).await;
     let guard = stream.hosts.client.mutex("job").unwrap().lock().await.unwrap();
-    for key in 1000..1020 {
+    for key in 1000..2100 {
         let Ok(Begin::Started(run)) = stream.job(key).attempt().unwrap().begin(&guard).await else {
             panic!()
         };
         run.finish(End::Succeeded).await.unwrap();
     }
     guard.release().await.unwrap();
-    assert_eq!(stream.runs([1020, 1021]).await, 2);
-    stream.run_as_0_8(2000..3000).await;
-    assert_eq!(stream.runs((0..20).chain(1000..1020)).await, 0);
+    assert_eq!(stream.runs(3000..3003).await, 3);
+    assert_eq!(stream.runs((0..2100).step_by(7)).await, 0);
 }
 
 #[tokio::test]
@@ -305,7 +413,9 @@ async fn the_cost_of_a_call_does_not_grow_with_the_keys() {
             "{end} keys in {records} records: median {:?}, most {:?}, skip {skip:?}",
             costs[50], costs[99]
         );
-        assert!(costs.iter().all(|[requests, bytes]| *requests <= 17 && *bytes <= 350_000), "{figures}");
+        let [requests, bytes] = [0, 1].map(|nth| costs.iter().map(|cost| cost[nth]).sum::<u64>() / 100);
+        let figures = format!("{figures}, mean {:?}", [requests, bytes]);
+        assert!(requests <= 14 && bytes <= if end > KEYS_KEPT { 120_000 } else { 250_000 }, "{figures}");
         std::io::Write::write_all(&mut std::io::stderr(), format!("{figures}\n").as_bytes()).unwrap();
         done = end;
     }
