@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use leasehold::{ClaimView, ErrorKind, Name, Query, QueueView, Reach, Token};
 use leasehold_core::UndeliveredReservation;
 use leasehold_core::kit::forward::work_companion;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 
 use crate::runtime::within;
@@ -36,17 +36,34 @@ pub(crate) enum Question {
 /// The result of a query, until its caller takes it. If the caller is cancelled first, dropping this withdraws a reservation
 /// that has no owner id.
 pub struct QueryResult {
-    value: Value,
+    found: Found,
     /// The reservation, if the query made one, and its connection, which must stay open so that it can be withdrawn.
     reservation: Option<(UndeliveredReservation, Arc<Connection>)>,
 }
 
+/// What a query has found.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub enum Found {
+    /// A listing. It can be long, so it is written directly, and as rows without the names of their fields.
+    Queues(#[serde(serialize_with = "write_rows")] Vec<QueueView>),
+    /// Anything else.
+    Other(Value),
+}
+
+impl Found {
+    /// Returns it as JSON.
+    pub fn to_json(&self) -> String {
+        serde_json::to_string(self).expect("every key is a string")
+    }
+}
+
 impl QueryResult {
-    /// Returns the result as JSON. If the query made a reservation, it is no longer withdrawn.
-    pub fn deliver(self) -> Value {
-        self.reservation.map_or(self.value, |(reservation, _)| {
+    /// Returns the result. If the query made a reservation, it is no longer withdrawn.
+    pub fn deliver(self) -> Found {
+        self.reservation.map_or(self.found, |(reservation, _)| {
             let reserved = reservation.deliver();
-            json!({ "member": reserved.member, "token": reserved.token.get() })
+            Found::Other(json!({ "member": reserved.member, "token": reserved.token.get() }))
         })
     }
 
@@ -84,7 +101,10 @@ impl Question {
                 let is_local = matches!(info.reach, Reach::Process | Reach::Host);
                 json!({ "engine": info.engine, "owner": client.owner(), "local": is_local, "jobs": has_jobs })
             }
-            Self::Inspect { prefix } => inspect(&client(prefix).await?, prefix).await?,
+            Self::Inspect { prefix } => {
+                let found = Found::Queues(inspect(&client(prefix).await?, prefix).await?);
+                return Ok(QueryResult { found, reservation: None });
+            }
             Self::HasWaiters { name } => {
                 has_waiters(&client(name).await?, &contended(&connection, Name::new(name)?)).await?.into()
             }
@@ -107,7 +127,7 @@ impl Question {
                 let span = duration("the reservation", Some(*duration_ms))?.unwrap_or_default();
                 let reserved = request(lock)?.reserve(&connection, span).await?;
                 let reservation = reserved.map(|reservation| (reservation, connection));
-                return Ok(QueryResult { value: Value::Null, reservation });
+                return Ok(QueryResult { found: Found::Other(Value::Null), reservation });
             }
             Self::ExtendReservation { lock, duration_ms } => {
                 let span = duration("the reservation", Some(*duration_ms))?.unwrap_or_default();
@@ -121,20 +141,20 @@ impl Question {
                 .map(reservation::to_json)
                 .collect(),
         };
-        Ok(QueryResult { value, reservation: None })
+        Ok(QueryResult { found: Found::Other(value), reservation: None })
     }
 }
 
-async fn inspect(client: &leasehold::Client, prefix: &str) -> Result<Value> {
+async fn inspect(client: &leasehold::Client, prefix: &str) -> Result<Vec<QueueView>> {
     let (handle, mut queues, mut after) = (leasehold::ListingHandle::new(), Vec::new(), None);
     loop {
         let page = client
             .inspect_with(Query { prefix: prefix.to_owned(), after, limit: PAGE_SIZE }, &handle)
             .await?;
-        queues.extend(page.queues.iter().filter(|queue| !queue.name.is_companion()).map(queue));
+        queues.extend(page.queues.into_iter().filter(|queue| !queue.name.is_companion()));
         after = page.next;
         if after.is_none() {
-            return Ok(queues.into());
+            return Ok(queues);
         }
     }
 }
@@ -156,23 +176,26 @@ async fn has_waiters(client: &leasehold::Client, name: &Name) -> Result<Option<b
     Ok((is_found || !own_queues).then_some(is_found))
 }
 
-fn queue(queue: &QueueView) -> Value {
-    json!({ "name": queue.name, "capacity": queue.capacity, "claims": queue.claims.iter().map(claim).collect::<Value>() })
+fn write_rows<S: Serializer>(queues: &[QueueView], to: S) -> std::result::Result<S::Ok, S::Error> {
+    let rows = queues
+        .iter()
+        .map(|queue| (&queue.name, queue.capacity, Vec::from_iter(queue.claims.iter().map(claim))));
+    to.collect_seq(rows)
 }
 
-fn claim(claim: &ClaimView) -> Value {
+fn claim(claim: &ClaimView) -> impl Serialize {
     let known = |span: Duration| (!span.is_zero()).then(|| millis(span).max(1));
-    json!({
-        "id": claim.id,
-        "owner": claim.meta.owner,
-        "payload": claim.meta.payload,
-        "weight": claim.weight,
-        "token": claim.token.map(Token::get),
-        "ageMs": known(claim.age),
-        "ttlLeftMs": known(claim.ttl_left),
-        "revoked": claim.revoked,
-        "looksDead": claim.looks_dead(),
-    })
+    (
+        &claim.id,
+        &claim.meta.owner,
+        &claim.meta.payload,
+        claim.weight,
+        claim.token.map(Token::get),
+        known(claim.age),
+        known(claim.ttl_left),
+        claim.revoked,
+        claim.looks_dead(),
+    )
 }
 
 fn leader(leader: Option<leasehold::Leader>) -> Value {

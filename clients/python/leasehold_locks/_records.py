@@ -45,10 +45,14 @@ def _seconds(millis: int | None) -> float | None:
     return None if millis is None else millis / 1000
 
 
-def _claim(row: dict[str, Any]) -> Claim:
-    cls = _DeadClaim if row["looksDead"] else Claim
-    times = _seconds(row["ageMs"]), _seconds(row["ttlLeftMs"])
-    return cls(row["id"], row["owner"], row["payload"], row["weight"], row["token"], *times, row["revoked"])
+# A listing can be long, and this takes half the time of a named tuple's constructor.
+_new = tuple.__new__
+
+
+def _claim(row: list[Any]) -> Claim:
+    id, owner, payload, weight, token, age_ms, ttl_left_ms, revoked, looks_dead = row
+    fields = id, owner, payload, weight, token, _seconds(age_ms), _seconds(ttl_left_ms), revoked
+    return _new(_DeadClaim if looks_dead else Claim, fields)
 
 
 class Queue(NamedTuple):
@@ -151,7 +155,7 @@ def _reservation(row: dict[str, Any]) -> Reservation:
 
 def queues(answer: str) -> list[Queue]:
     rows = json.loads(answer)
-    return [Queue(row["name"], row["capacity"], tuple(map(_claim, row["claims"]))) for row in rows]
+    return [_new(Queue, (name, capacity, tuple(map(_claim, claims)))) for name, capacity, claims in rows]
 
 
 def leader(answer: str) -> Leader | None:

@@ -285,7 +285,7 @@ impl Client {
         Call::start_with(
             py,
             self.until_closed(query::answer(self.connection(py)?, question)),
-            |py, result| result.deliver().to_string().into_py_any(py),
+            |py, result| result.deliver().to_json().into_py_any(py),
         )
     }
 
@@ -295,7 +295,7 @@ impl Client {
         let reserve = self.until_closed(query::answer(Arc::clone(&connection), question));
         let call = Call::start_with(py, reserve, |py, result| {
             let undo = result.undo();
-            (result.deliver().to_string(), undo).into_py_any(py)
+            (result.deliver().to_json(), undo).into_py_any(py)
         })?;
         Ok(call.with_undo(Box::new(move |made| {
             let (_, Some(undo)) = made.extract::<(String, Option<String>)>()? else { return Ok(()) };

@@ -348,7 +348,7 @@ export class Client implements AsyncDisposable {
   inspect(prefix = ""): Promise<LockInfo[]> {
     return this.#run(async () => {
       if (typeof prefix !== "string") throw invalid("the prefix must be a string");
-      return this.#native("`inspect`").query({ what: "inspect", prefix });
+      return this.#native("`inspect`").inspect(prefix);
     });
   }
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::fence::{Redis, Sql};
 use super::transactions::Report;
 use crate::log::Code;
-use crate::query::Question;
+use crate::query::{Found, Question};
 use crate::{Failure, Fault, Level, Spec};
 
 #[derive(Deserialize)]
@@ -166,11 +166,12 @@ pub(super) enum Response {
     Pending(u64),
 }
 
-/// The result of an operation. A hold has a type of its own, because building a `Value` is slow.
+/// The result of an operation. A hold and the result of a query have types of their own, because building a `Value` is slow.
 #[derive(Serialize)]
 #[serde(untagged)]
 pub(super) enum Answer {
     Held(Held),
+    Found(Found),
     Other(Value),
 }
 

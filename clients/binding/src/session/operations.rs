@@ -80,9 +80,10 @@ impl Session {
                 .start(Request::new(*lock)?.locked(self.connection(client)?), |_, is_locked| {
                     Ok(is_locked.into())
                 }),
-            Message::Query { client, query } => {
-                self.start(query.answer(self.connection(client)?), |_, result| Ok(result.deliver().into()))
-            }
+            Message::Query { client, query } => self
+                .start(query.answer(self.connection(client)?), |_, result| {
+                    Ok(Answer::Found(result.deliver()))
+                }),
             Message::Take { call } => Ok(Started::Call(call)),
             Message::Cancel { call } => done(self.calls.remove(call).inspect(|call| call.cancel()).is_some()),
             Message::Check { hold, index } => self.entry(hold)?.hold.check(index).and_then(done),

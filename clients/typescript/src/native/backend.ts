@@ -20,6 +20,7 @@ import { engineVariables } from "../settings.js";
 import { Sleeper, within } from "../time.js";
 import { warning } from "../warnings.js";
 import { type Granted, NativeGrant, Term } from "./grant.js";
+import { lockInfos } from "./listing.js";
 import { formatMetrics, type Series } from "./metrics.js";
 import { type Listener, session } from "./session.js";
 import { shareCas } from "./trust.js";
@@ -127,6 +128,10 @@ export class Native implements Backend, Listener {
     return session().call({ op: "query", client, query }, signal, abort);
   }
 
+  async inspect(prefix: string): Promise<LockInfo[]> {
+    return lockInfos(await this.query({ what: "inspect", prefix }));
+  }
+
   async leader(name: string, signal: Signal): Promise<Leader | null> {
     return this.query({ what: "leader", name }, signal);
   }
@@ -162,11 +167,8 @@ export class Native implements Backend, Listener {
   async claimIds(name: string): Promise<string[]> {
     if (HIDES_IDS.test(this.url)) return [];
     const query = { what: "inspect", prefix: name };
-    const locks = await session().call<LockInfo[]>({
-      op: "query",
-      client: this.#handle ?? this.#client(),
-      query,
-    });
+    const client = this.#handle ?? this.#client();
+    const locks = lockInfos(await session().call({ op: "query", client, query }));
     return locks.find((lock) => lock.name === name)?.claims.map(({ id }) => id) ?? [];
   }
 

@@ -5,30 +5,30 @@ import java.util.Optional;
 
 /** A holder or waiter of a lock. */
 public final class Claim {
-  private final Json fields;
+  private final Json row;
 
-  Claim(Json fields) {
-    this.fields = fields;
+  Claim(Json row) {
+    this.row = row;
   }
 
   /** Returns its id, as {@code leasehold unlock} takes it. */
   public String id() {
-    return fields.get("id").text();
+    return row.get(0).text();
   }
 
   /** Returns the label of its client. */
   public String owner() {
-    return fields.get("owner").text();
+    return row.get(1).text();
   }
 
   /** Returns its {@linkplain Options#payload payload}. */
   public Optional<String> payload() {
-    return fields.get("payload").optional(Json::text);
+    return row.get(2).optional(Json::text);
   }
 
   /** Returns how much of the lock's capacity this claim takes, such as its number of permits. */
   public int weight() {
-    return (int) fields.get("weight").integer();
+    return (int) row.get(3).integer();
   }
 
   /**
@@ -36,31 +36,33 @@ public final class Claim {
    * locking library has made.
    */
   public Optional<Long> token() {
-    return fields.get("token").optional(Json::integer);
+    return row.get(4).optional(Json::integer);
   }
 
   /** Returns the time since it joined the queue, if the engine knows it. */
   public Optional<Duration> age() {
-    return fields.get("ageMs").optional(Json::duration);
+    return row.get(5).optional(Json::duration);
   }
 
   /** Returns how long it is valid without a renewal, if the engine knows that. */
   public Optional<Duration> ttlLeft() {
-    return fields.get("ttlLeftMs").optional(Json::duration);
+    return row.get(6).optional(Json::duration);
   }
 
   /** Returns whether it can no longer be renewed. */
   public boolean isRevoked() {
-    return fields.get("revoked").isTrue();
+    return row.get(7).isTrue();
   }
 
   /** Returns whether its renewal is overdue, on an engine that keeps a crashed client's claim. */
   public boolean looksDead() {
-    return fields.get("looksDead").isTrue();
+    return row.get(8).isTrue();
   }
 
   @Override
   public String toString() {
-    return "Claim" + fields.value();
+    return ("Claim{id=%s, owner=%s, payload=%s, weight=%s, token=%s, ageMs=%s, ttlLeftMs=%s,"
+            + " revoked=%s, looksDead=%s}")
+        .formatted(row.list(Json::value).toArray());
   }
 }

@@ -47,6 +47,10 @@ record Json(@Nullable Object value) {
     return new Json(fields().get(key));
   }
 
+  Json get(int index) {
+    return new Json(((List<?>) Objects.requireNonNull(value)).get(index));
+  }
+
   boolean has(String key) {
     return fields().get(key) != null;
   }

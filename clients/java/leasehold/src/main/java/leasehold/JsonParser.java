@@ -59,27 +59,34 @@ final class JsonParser {
 
   private @Nullable Object literal() {
     int start = position;
-    while (",]} \n".indexOf(text.charAt(position)) < 0) {
-      position++;
+    boolean isWhole = true;
+    for (char c; (c = text.charAt(position)) > ' ' && c != ',' && c != ']' && c != '}'; position++) {
+      isWhole &= c != '.' && c != 'e';
     }
-    String word = text.substring(start, position);
-    return switch (word) {
-      case "null" -> null;
-      case "true" -> true;
-      case "false" -> false;
+    return switch (text.charAt(start)) {
+      case 'n' -> null;
+      case 't' -> true;
+      case 'f' -> false;
       default -> {
         // An unlimited time is too large for a long. It is read as a double, which later converts
         // to Long.MAX_VALUE.
-        if (word.contains(".") || word.contains("e") || word.length() > 18) {
-          yield Double.valueOf(word);
+        if (!isWhole || position - start > 18) {
+          yield Double.valueOf(text.substring(start, position));
         }
-        yield Long.valueOf(word);
+        yield Long.parseLong(text, start, position, 10);
       }
     };
   }
 
   private String string() {
-    StringBuilder out = new StringBuilder();
+    int start = position;
+    while (text.charAt(position) != '"' && text.charAt(position) != '\\') {
+      position++;
+    }
+    if (text.charAt(position) == '"') {
+      return text.substring(start, position++);
+    }
+    StringBuilder out = new StringBuilder().append(text, start, position);
     for (char c = text.charAt(position++); c != '"'; c = text.charAt(position++)) {
       out.append(c == '\\' ? escape() : c);
     }

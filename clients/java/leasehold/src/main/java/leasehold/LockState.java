@@ -4,29 +4,33 @@ import java.util.List;
 
 /** One lock, as {@link Client#inspect} saw it. */
 public final class LockState {
-  private final Json fields;
+  private final String name;
+  private final int capacity;
+  private final List<Claim> claims;
 
-  LockState(Json fields) {
-    this.fields = fields;
+  LockState(Json row) {
+    name = row.get(0).text();
+    capacity = (int) row.get(1).integer();
+    claims = row.get(2).list(Claim::new);
   }
 
   /** Returns its name. */
   public String name() {
-    return fields.get("name").text();
+    return name;
   }
 
   /** Returns the limit on the total weight of its holders, such as the permits of a semaphore. */
   public int capacity() {
-    return (int) fields.get("capacity").integer();
+    return capacity;
   }
 
   /** Returns its holders and waiters, in the order in which they are served. */
   public List<Claim> claims() {
-    return fields.get("claims").list(Claim::new);
+    return claims;
   }
 
   @Override
   public String toString() {
-    return "LockState" + fields.value();
+    return "LockState{name=%s, capacity=%s, claims=%s}".formatted(name, capacity, claims);
   }
 }
