@@ -91,17 +91,22 @@ struct Archive<'a> {
 }
 
 impl<'a> Archive<'a> {
+    fn new(job: &'a Job, text: Option<String>) -> Result<Self> {
+        Ok(Self { job: &job.name, store: job.client.job_store()?, text, index: Index::default() })
+    }
+
     /// Reads the index's text, but does not decode it.
     async fn read(job: &'a Job) -> Result<Self> {
-        let store = job.client.job_store()?;
-        let mut archive = Self { job: &job.name, store, text: None, index: Index::default() };
-        archive.text = archive.store.read(&archive.name(None)).await?;
-        Ok(archive)
+        let archive = Self::new(job, None)?;
+        Ok(Self { text: archive.store.read(&archive.name(None)).await?, ..archive })
+    }
+
+    fn decoded(self) -> Result<Self> {
+        Ok(Self { index: self.decode(self.text.as_deref())?, ..self })
     }
 
     async fn open(job: &'a Job) -> Result<Self> {
-        let archive = Self::read(job).await?;
-        Ok(Self { index: archive.decode(archive.text.as_deref())?, ..archive })
+        Self::read(job).await?.decoded()
     }
 
     fn decode<T: Default + serde::de::DeserializeOwned>(&self, text: Option<&str>) -> Result<T> {
@@ -221,25 +226,38 @@ impl Job {
         self.schedule.key().filter(|key| history.companion.key(key).is_none()).map(companion::hash)
     }
 
-    /// Adds the caller's key to the history, if the archive has it.
-    pub(super) async fn recall(&self, history: &mut History) -> Result<()> {
+    /// Adds the caller's key to the history, if the archive has it. Returns the text of the index if the archive lacks the key.
+    pub(super) async fn recall(&self, history: &mut History) -> Result<Option<String>> {
         if history.companion.needs_archive()
             && let hash @ Some(_) = self.unknown_key(history)
             && let archive = Archive::open(self).await?
             && archive.index.belongs_to(&history.companion)
         {
-            history.companion.keys.extend(archive.find(hash).await?);
+            let Some(key) = archive.find(hash).await? else { return Ok(archive.text) };
+            history.companion.keys.push(key);
         }
-        Ok(())
+        Ok(None)
     }
 
     /// Like [`recall`](Self::recall), under the job's lock. It also archives the keys that a start will drop from the companion.
     /// Returns false after a conflict.
-    pub(super) async fn archive(&self, history: &mut History, lease: &Lease) -> Result<bool> {
+    ///
+    /// `seen` is the result of a `recall` with the same companion, and replaces the lookup. The key cannot have reached the archive
+    /// without a change of the companion. Nor can it have moved to another page, or the final write of the index fails.
+    pub(super) async fn archive(
+        &self,
+        history: &mut History,
+        lease: &Lease,
+        seen: Option<String>,
+    ) -> Result<bool> {
         if !history.companion.needs_archive() {
             return Ok(true);
         }
-        let (mut archive, token) = (Archive::open(self).await?, lease.peek_token().get());
+        let (mut archive, wanted) = match seen {
+            Some(_) => (Archive::new(self, seen)?.decoded()?, None),
+            None => (Archive::open(self).await?, self.unknown_key(history)),
+        };
+        let token = lease.peek_token().get();
         lease.check()?;
         if archive.index.token > token {
             return Err(fenced_out(lease, archive.index.token, "another caller"));
@@ -252,8 +270,7 @@ impl Job {
                 return Ok(false);
             }
         }
-        let (index, found) =
-            join(archive.copy(&history.companion), archive.find(self.unknown_key(history))).await;
+        let (index, found) = join(archive.copy(&history.companion), archive.find(wanted)).await;
         let (Some(index), found) = (index?, found?) else { return Ok(false) };
         history.companion.keys.extend(found);
         history.companion.mark_archive(index.pending);

@@ -2,19 +2,21 @@
 
 use std::mem::take;
 use std::ops::ControlFlow;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
 use super::calendar::{Calendar, timestamp};
 use super::companion::StoredCalendar;
 use super::format::Unknown;
 use super::history::{End, History, RUNS_KEPT, Run, StoredRun, exception_label, owner_label, to_millis};
-use super::records::{Change, Scope, Texts};
+use super::records::{Change, Scope, Seen, Texts};
 use super::schedule::{Occurrence, Schedule};
 use super::skip::LIKELY_CAUSE;
 use super::{Job, phase};
 use crate::clock::Moment;
 use crate::error::{Error, ErrorKind, Result};
 use crate::lock::Lease;
+use crate::sync::Unpoisoned;
 use crate::util::backoff::Backoff;
 
 /// The timeout for the reads that a caller makes without holding the job's lock, such as checking whether the job has already
@@ -38,6 +40,8 @@ pub struct Attempt {
     pub(super) called_ms: u64,
     /// See [`Attempt::needing_success`].
     needs_success: bool,
+    /// What the latest check has read.
+    seen: Arc<Mutex<Option<Seen>>>,
 }
 
 /// The result of [`Attempt::begin`].
@@ -68,7 +72,7 @@ pub struct Started {
 
 impl Attempt {
     pub(super) fn new(job: Job) -> Self {
-        Self { called_ms: job.now_ms(), job, needs_success: false }
+        Self { called_ms: job.now_ms(), job, needs_success: false, seen: Arc::default() }
     }
 
     /// Sets when the call was made, such as the start of a process that had to connect first.
@@ -168,7 +172,8 @@ impl Attempt {
 
     async fn latest_run(&self, texts: Texts) -> Result<Option<Run>> {
         let mut history = texts.parse(&self.job.name)?;
-        Box::pin(self.job.recall(&mut history)).await?;
+        let index = Box::pin(self.job.recall(&mut history)).await?;
+        *self.seen.lock().unpoisoned() = Some(Seen { companion: texts.companion, index });
         let occurrence = self.occurrence(&history)?;
         // Check whether another start is allowed only if the latest run has ended without settling the occurrence, because
         // a run without an end may still succeed.
@@ -303,7 +308,8 @@ impl Attempt {
         // Use the same start time in every retry, so that an earlier write with an unknown outcome is recognized if it
         // arrives late.
         let (start_ms, mut written, mut warnings) = (job.now_ms(), None, Vec::new());
-        let begin = job.update(Scope::Start(lease), |texts| {
+        let seen = self.seen.lock().unpoisoned().take();
+        let begin = job.update(Scope::Start(lease, seen), |texts| {
             lease.check()?;
             let mut history = texts.parse(&job.name)?;
             let last = history.runs().last();

@@ -25,6 +25,14 @@ pub(super) struct Texts {
     history: Option<History>,
 }
 
+/// What a check without the lock has read. It saves a start some round trips, if the companion has not changed since.
+#[derive(Debug)]
+pub(super) struct Seen {
+    pub(super) companion: Option<String>,
+    /// The text of the archive's index, if that archive lacks the caller's key.
+    pub(super) index: Option<String>,
+}
+
 /// Which records a change concerns.
 pub(super) enum Scope<'a> {
     /// Only the main record. If its expected text is given, the first compare-and-set uses that text, and the record is read
@@ -32,7 +40,7 @@ pub(super) enum Scope<'a> {
     Main(Option<String>),
     Both,
     /// Both records, for a start under this lease. Reading them also brings the job's [archive](super::archive) up to date.
-    Start(&'a Lease),
+    Start(&'a Lease, Option<Seen>),
 }
 
 /// What [`Job::update`] does with the records, and its result.
@@ -134,6 +142,17 @@ impl Job {
         Ok(Texts::new(main?, companion?))
     }
 
+    /// Like [`read`](Self::read). If the companion is still the one that was `seen`, it has been read before the main record, so one
+    /// round trip is enough. Only then does this return the index that was seen.
+    async fn read_again(&self, seen: Option<Seen>) -> Result<(Texts, Option<String>)> {
+        let Some(seen) = seen else { return Ok((self.read().await?, None)) };
+        let texts = self.read_together().await?;
+        if texts.companion == seen.companion {
+            return Ok((texts, seen.index));
+        }
+        Ok((Texts::new(self.read_main().await?, texts.companion), None))
+    }
+
     async fn read_main(&self) -> Result<Option<String>> {
         self.client.job_store()?.read(&self.name).await
     }
@@ -193,11 +212,11 @@ impl Job {
                         Scope::Main(None) => Texts::new(self.read_main().await?, None),
                         Scope::Main(known) => Texts::new(known.take(), None),
                         Scope::Both => self.read().await?,
-                        Scope::Start(lease) => {
-                            let texts = self.read().await?;
+                        Scope::Start(lease, seen) => {
+                            let (texts, index) = self.read_again(seen.take()).await?;
                             lease.check()?;
                             let mut history = texts.parse(&self.name)?;
-                            if !Box::pin(self.archive(&mut history, lease)).await? {
+                            if !Box::pin(self.archive(&mut history, lease, index)).await? {
                                 return Ok(None);
                             }
                             Texts { history: Some(history), ..texts }

@@ -203,8 +203,25 @@ async fn a_run_moves_few_bytes_once_the_job_has_an_archive() {
     stream.cost();
     assert_eq!(stream.runs(2000..2100).await, 100);
     let [requests, bytes] = stream.cost().map(|sum| sum / 100);
-    assert!(requests <= 12 && bytes <= 80_000, "a run takes {requests} requests and {bytes} bytes");
+    assert!(requests <= 10 && bytes <= 70_000, "a run takes {requests} requests and {bytes} bytes");
     assert_eq!(stream.runs((0..1300).step_by(13).chain(2000..2100)).await, 0);
+}
+
+#[tokio::test]
+async fn a_start_does_not_rely_on_a_check_that_other_callers_have_outdated() {
+    let stream = Stream::new("job");
+    stream.fill(1100).await;
+    // Others first run the key itself, until it has left the companion. The second time, they only change the index.
+    for (key, others, is_skipped) in [(2000, 2000..2120, true), (3000, 0..0, false)] {
+        let attempt = stream.job(key).attempt().unwrap();
+        assert!(attempt.settled_by().await.unwrap().is_none());
+        assert_eq!(stream.runs(others.clone()).await, others.len());
+        for (attempt, is_skipped) in [(stream.job(5).attempt().unwrap(), true), (attempt, is_skipped)] {
+            let guard = stream.hosts.client.mutex("job").unwrap().lock().await.unwrap();
+            assert_eq!(matches!(attempt.begin(&guard).await.unwrap(), Begin::Skipped(_)), is_skipped);
+            guard.release().await.unwrap();
+        }
+    }
 }
 
 /// Old and new keys are called in any order. Starts die at any write, work fails, and old keys are removed in between.

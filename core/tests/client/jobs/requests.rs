@@ -64,13 +64,31 @@ impl Wrapper for Logged {
 }
 
 #[tokio::test]
-async fn a_run_reads_together_before_the_lock_in_order_under_it_and_not_at_its_end() {
+async fn a_run_reads_together_before_the_lock_and_under_it_and_not_at_its_end() {
     let (store, job) = Logged::new();
     let job = job.once_for("a");
     assert!(ran(&job, Ok(())).await);
-    assert_eq!(store.take_log(), "cm..c.m.s.s.");
+    assert_eq!(store.take_log(), "cm..cm..s.s.");
     assert!(!ran(&job, Ok(())).await);
     assert_eq!(store.take_log(), "cm..");
+}
+
+#[tokio::test]
+async fn a_start_reads_the_main_record_after_a_companion_that_its_check_has_not_seen() {
+    let (store, job) = Logged::new();
+    let client = Client::new(store.clone()).unwrap();
+    let [a, b] = ["a", "b"].map(|key| job.clone().once_for(key).attempts(2));
+    let [checked, unchecked] = [(); 2].map(|()| a.attempt().unwrap());
+    assert!(ran(&a, Err(())).await && checked.settled_by().await.unwrap().is_none());
+    let after_failure = store.read(&Name::new("job").unwrap()).await.unwrap();
+    assert!(ran(&a, Ok(())).await && ran(&b, Ok(())).await);
+    let guard = client.mutex("job").unwrap().lock().await.unwrap();
+    *store.stale_main.lock().unwrap() = after_failure;
+    for (attempt, log) in [(checked, "cm..m."), (unchecked, "c.m.")] {
+        store.take_log();
+        assert!(matches!(attempt.begin(&guard).await.unwrap(), Begin::Skipped(_)));
+        assert_eq!(store.take_log(), log);
+    }
 }
 
 #[tokio::test]
