@@ -124,7 +124,7 @@ impl<'a> Archive<'a> {
         let text = self.store.read(&self.name(Some(number))).await?;
         let (page, id): (Page, _) = (self.decode(text.as_deref())?, self.index.id);
         let empty = Page { version: VERSION, id, ..Page::default() };
-        Ok((page.id <= id).then(|| (text, if page.id == id { page } else { empty })))
+        Ok((page.id <= id).then_some((text, if page.id == id { page } else { empty })))
     }
 
     async fn find(&self, hash: Option<u64>) -> Result<Option<Key>> {

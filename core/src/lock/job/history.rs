@@ -197,7 +197,7 @@ pub struct History {
 struct Stored {
     version: u32,
     #[serde(default)]
-    runs: Vec<Box<StoredRun>>,
+    runs: Vec<StoredRun>,
     #[serde(flatten)]
     unknown: Unknown,
 }
@@ -210,7 +210,7 @@ impl History {
     /// if it is damaged.
     pub fn parse(name: &Name, record: &str) -> Result<Self> {
         let Stored { runs, unknown, .. } = decode(name, record)?;
-        let runs: Vec<_> = runs.into_iter().map(Run).collect();
+        let runs: Vec<_> = runs.into_iter().map(|run| Run(Box::new(run))).collect();
         let mut companion = Box::<Companion>::default();
         companion.count(&runs);
         Ok(Self { runs, companion, unknown })
@@ -233,7 +233,7 @@ impl History {
 
     /// The main record.
     pub(super) fn into_record(self) -> String {
-        let runs = self.runs.into_iter().map(|run| run.0).collect();
+        let runs = self.runs.into_iter().map(|run| *run.0).collect();
         encode(Stored { version: VERSION, runs, unknown: self.unknown }, |stored| {
             let runs = stored.runs.iter_mut().flat_map(|run| {
                 run.local.iter_mut().map(|local| &mut local.unknown).chain([&mut run.unknown])
