@@ -96,6 +96,8 @@ pub(crate) enum Start {
     Pgbouncer,
     /// One Redis
     Redis,
+    /// A Redis master and one replica
+    Replica,
     /// One Valkey
     Valkey,
     /// Five independent Redis servers, for Redlock

@@ -1,4 +1,4 @@
-//! Compares an engine with its bare client and with other lock libraries, in one run. See docs/benchmarks.md.
+//! Compares an engine with its bare client and with other lock libraries, in one run. See bench/README.md.
 
 mod apart;
 mod args;
@@ -49,7 +49,7 @@ fn main() -> ExitCode {
     let said = runtime().and_then(|runtime| match &args.role {
         Some(Role::Worker(worker)) => runtime.block_on(processes::work(worker)),
         Some(Role::Servers { what, reply_delay }) => {
-            Servers::start(*what, false)?.lend(*reply_delay).map(|()| String::new())
+            Servers::start(*what, false, *reply_delay)?.lend(*reply_delay).map(|()| String::new())
         }
         Some(Role::Survey { engine }) => runtime.block_on(survey::work(engine)).map(|()| String::new()),
         Some(Role::Serve { engine }) => {
@@ -88,7 +88,7 @@ async fn bench(args: &Args) -> Result<String> {
     }
     let default_limits =
         matches!(args.case, Some(Which::Usage | Which::Overload | Which::Link | Which::Shop));
-    let servers = args.start.map(|what| Servers::start(what, default_limits)).transpose()?;
+    let servers = args.start.map(|what| Servers::start(what, default_limits, None)).transpose()?;
     let url = servers.as_ref().map_or_else(|| args.engine.clone(), |servers| servers.url.clone());
     let contest = Contest::open(&url, &env).await?;
     if args.case == Some(Which::Crowd) {

@@ -28,8 +28,9 @@ pub(crate) struct Servers {
 
 impl Servers {
     /// Starts them, and waits until they are ready. With `default_limits`, Consul keeps its limit on connections from one address.
-    pub(crate) fn start(what: Start, default_limits: bool) -> Result<Self> {
-        Self::of(what, default_limits).map_err(|e| {
+    /// The replica of [`Start::Replica`] receives its master's writes after `replica_delay`.
+    pub(crate) fn start(what: Start, default_limits: bool, replica_delay: Option<Duration>) -> Result<Self> {
+        Self::of(what, default_limits, replica_delay).map_err(|e| {
             Error::new(ErrorKind::Unexpected, "bench", "the servers did not start").with_source(e)
         })
     }
@@ -48,10 +49,11 @@ impl Servers {
         })
     }
 
-    fn of(what: Start, default_limits: bool) -> io::Result<Self> {
+    fn of(what: Start, default_limits: bool, replica_delay: Option<Duration>) -> io::Result<Self> {
         let consul = || consul(default_limits);
         match what {
             Start::Redis => Self::redis(Kind::One, Flavour::Redis),
+            Start::Replica => Self::replicated(replica_delay),
             Start::Valkey => Self::redis(Kind::One, Flavour::Valkey),
             Start::Five => Self::redis(Kind::Five, Flavour::Redis),
             Start::Sentinel => Self::redis(Kind::Sentinels, Flavour::Redis),
@@ -87,6 +89,15 @@ impl Servers {
     fn redis(kind: Kind, flavour: Flavour) -> io::Result<Self> {
         let servers = redis::Servers::start(kind, &Redis::builder().flavour(flavour))?;
         Ok(Self::running(servers, redis::Servers::url))
+    }
+
+    fn replicated(delay: Option<Duration>) -> io::Result<Self> {
+        let master = Redis::start()?;
+        let source = delay.map_or(Ok(master.addr()), |delay| network::delay_replies(master.addr(), delay))?;
+        let replica =
+            Redis::builder().option("replicaof", &format!("{} {}", source.ip(), source.port())).start()?;
+        replica.await_in_sync()?;
+        Ok(Self::running((replica, master), |(_, master)| master.url()))
     }
 
     fn running<S: 'static>(servers: S, url: impl FnOnce(&S) -> String) -> Self {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use leasehold_core::{Client, Env, Error, ErrorKind, Query, Result};
 
 const MINUTE: Duration = Duration::from_secs(60);
+const OWNER_ID: &str = "survey";
 
 /// It blocks on its input, because nothing else runs in this process meanwhile.
 pub(crate) async fn work(url: &str) -> Result<()> {
@@ -50,7 +51,25 @@ async fn call(locks: &Client, feature: &str, name: &str, size: u32) -> Result<()
             .inspect(Query { prefix: format!("{name}/"), after: None, limit: size as usize })
             .await
             .map(drop),
-        _ => Err(bad(feature)),
+        _ => by_owner_id(locks, feature, name, size).await,
+    }
+}
+
+async fn by_owner_id(locks: &Client, feature: &str, name: &str, size: u32) -> Result<()> {
+    let (step, kind) = feature.split_once(':').ok_or_else(|| bad(feature))?;
+    let reservation = match kind {
+        "mutex" => locks.mutex(name)?.reservation(OWNER_ID)?,
+        "permit" => locks.semaphore(name, size + 1)?.reservation(OWNER_ID)?,
+        _ => locks.pool(name, 0..size)?.reservation(OWNER_ID)?,
+    };
+    match step {
+        "reserve" => {
+            reservation.reserve_within(10 * MINUTE, Duration::ZERO).await?;
+            reservation.end().await.map(drop)
+        }
+        "repeat" => reservation.reserve_within(10 * MINUTE, Duration::ZERO).await.map(drop),
+        "extend" => reservation.extend(10 * MINUTE).await.map(drop),
+        _ => reservation.work_under(MINUTE).await?.release().await,
     }
 }
 
