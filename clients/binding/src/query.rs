@@ -105,9 +105,7 @@ impl Question {
                 let found = Found::Queues(inspect(&client(prefix).await?, prefix).await?);
                 return Ok(QueryResult { found, reservation: None });
             }
-            Self::HasWaiters { name } => {
-                has_waiters(&client(name).await?, &contended(&connection, Name::new(name)?)).await?.into()
-            }
+            Self::HasWaiters { name } => has_waiters(&connection, &Name::new(name)?).await?.into(),
             Self::Leader { name } => leader(client(name).await?.election(name)?.leader().await?),
             Self::NextLeader { name, after, timeout_ms } => {
                 let (after, timeout) = (after.and_then(Token::new), duration("the timeout", *timeout_ms)?);
@@ -168,7 +166,9 @@ fn contended(connection: &Connection, name: Name) -> Name {
 }
 
 /// Whether a caller waits for this lock; `None` if the engine does not list the waiters of other clients.
-async fn has_waiters(client: &leasehold::Client, name: &Name) -> Result<Option<bool>> {
+pub(crate) async fn has_waiters(connection: &Connection, name: &Name) -> Result<Option<bool>> {
+    let client = connection.client(name.as_str(), None).await?;
+    let name = &contended(connection, name.clone());
     let queue = client.inspect(Query::exactly(name)).await?.queue(name);
     let waits = |claim: &ClaimView| claim.token.is_none() && !claim.looks_dead();
     let is_found = queue.is_some_and(|queue| queue.claims.iter().any(waits));

@@ -9,7 +9,7 @@ use leasehold::{Name, TTL_DEFAULT};
 use crate::Connection;
 use crate::failure::spelled;
 use crate::hold::State;
-use crate::query::Question;
+use crate::query::has_waiters;
 use crate::runtime::within;
 
 /// Looks for waiters once in each TTL, from the time that the machine allows. It runs until it is aborted.
@@ -49,10 +49,9 @@ async fn look_for_rivals(state: &State, connection: &Arc<Connection>, ttl: Durat
 }
 
 /// Why a lock must be given up, unless it is certain that no caller waits for it.
-async fn rival(connection: &Arc<Connection>, name: &Name) -> Option<String> {
-    let answer = Question::HasWaiters { name: name.as_str().to_owned() }.answer(Arc::clone(connection)).await;
-    match answer.map(|answer| answer.deliver().as_bool()) {
-        Ok(Some(has_waiters)) => has_waiters.then(|| "another caller was waiting for it".to_owned()),
+async fn rival(connection: &Connection, name: &Name) -> Option<String> {
+    match has_waiters(connection, name).await {
+        Ok(Some(is_wanted)) => is_wanted.then(|| "another caller was waiting for it".to_owned()),
         Ok(None) => Some("its engine cannot list waiters".to_owned()),
         // The next check asks again, and a longer outage ends the lease.
         Err(failure) if failure.is_unavailable() => None,
