@@ -7,13 +7,12 @@ from collections.abc import Iterable, Mapping
 from datetime import timedelta
 from itertools import islice
 from operator import index
-from typing import Any, TypeAlias, TypedDict
+from typing import Any, NamedTuple, TypeAlias, TypedDict
 
 from . import _native
 
 Seconds: TypeAlias = float | timedelta
 EngineOptions: TypeAlias = Mapping[str, str | Seconds | os.PathLike[str]]
-Terms: TypeAlias = tuple[float | None, float | None, float | None, str | None, bool, bool]
 
 _SECONDS_MAX = 100 * 365 * 24 * 3600
 
@@ -44,17 +43,44 @@ class Options(TypedDict, total=False):
     ends_with_block: bool
 
 
-def terms(options: Options) -> Terms:
-    """Checks a lock's options, and returns them in the order that the native module takes."""
-    if not options:
-        return (None, None, None, None, False, False)
+class Terms(NamedTuple):
+    """The options that the native module takes. It and stored pickles rely on their order."""
+
+    ttl: float | None = None
+    at_least: float | None = None
+    at_most: float | None = None
+    payload: str | None = None
+    fenced: bool = False
+    reentrant: bool = False
+
+
+_NO_TERMS = Terms()
+
+
+class WithOptions:
+    """The checked options of a handle or a decorator. A pickle has its terms as a plain tuple."""
+
+    _ends_with_block = False
+
+    def _set_options(self, options: Options) -> None:
+        self._terms = _terms(options) if options else _NO_TERMS
+        self._ends_with_block = flag("ends_with_block", options.get("ends_with_block", False))
+
+    def __getstate__(self) -> dict[str, Any]:
+        return vars(self) | {"_terms": tuple(self._terms)}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state, _terms=Terms(*state["_terms"]))
+
+
+def _terms(options: Options) -> Terms:
     if unknown := options.keys() - Options.__optional_keys__:
         raise TypeError(
             f"a lock has no option {min(unknown)!r}; its options are ttl, at_least, at_most, payload, "
             "fenced, reentrant and ends_with_block, and the wait is the `timeout` of lock() or acquire()"
         )
     payload = options.get("payload")
-    return (
+    return Terms(
         seconds("ttl", options.get("ttl"), positive=True),
         seconds("at_least", options.get("at_least")),
         seconds("at_most", options.get("at_most"), positive=True),
@@ -62,10 +88,6 @@ def terms(options: Options) -> Terms:
         flag("fenced", options.get("fenced", False)),
         flag("reentrant", options.get("reentrant", False)),
     )
-
-
-def ends_with_block(options: Options) -> bool:
-    return flag("ends_with_block", options.get("ends_with_block", False))
 
 
 def engine_options(options: EngineOptions | None) -> str:

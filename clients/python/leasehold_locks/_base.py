@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeAlias, Unpack, overload
 
 from . import _arguments, _closing, _decorator, _hooks, _native, _records, _request, _service, _system
-from ._arguments import EngineOptions, Options, Seconds, Terms
+from ._arguments import EngineOptions, Options, Seconds, WithOptions
 
 if TYPE_CHECKING:
     from ._decorator import Decorator, SkippingDecorator
@@ -233,19 +233,16 @@ class BaseClient:
         return f"<{type(self).__module__}.{type(self).__name__} {self._engine}>"
 
 
-class Handle:
+class Handle(WithOptions):
     """The names and options of a lock, from which requests are created.
 
     A handle has no other state, so threads and tasks can share it, and it can be pickled.
     """
 
-    _ends_with_block = False
-
     def __init__(self, client: _native.Client, names: list[str], options: Options) -> None:
         self._client = client
         self._names = names
-        self._terms: Terms = _arguments.terms(options)
-        self._ends_with_block = _arguments.ends_with_block(options)
+        self._set_options(options)
 
     def _request(
         self,
@@ -256,15 +253,11 @@ class Handle:
         reservation: int | str | None = None,
     ) -> _native.Request:
         seconds = _arguments.seconds("timeout", timeout)
-        terms = self._terms, seconds, on_busy, guard_class, self._ends_with_block
-        return _request.create(self._client, kind, self._names, *terms, reservation=reservation)
+        arguments = self._terms, seconds, on_busy, guard_class, self._ends_with_block
+        return _request.create(self._client, kind, self._names, *arguments, reservation=reservation)
 
     def _locked(self, kind: tuple[Any, ...]) -> _native.Call:
         return _native.Request(self._client, kind, self._names, self._terms, None, "none", object).locked()
-
-    def __setstate__(self, state: dict[str, Any]) -> None:
-        # A stored pickle may have only five terms, without `reentrant`.
-        vars(self).update(state, _terms=(*state["_terms"], False)[:6])
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {', '.join(map(repr, self._names))}>"
@@ -300,11 +293,10 @@ class Reservable(Handle):
         owner_id: str | None,
         kind: tuple[Any, ...] | None = None,
     ) -> _native.Call:
-        ttl, _, _, payload, fenced, _ = self._terms
-        seconds = _arguments.seconds("timeout", timeout)
-        times = {"ttlMs": ttl and ttl * 1000, "timeoutMs": seconds and seconds * 1000}
+        terms, seconds = self._terms, _arguments.seconds("timeout", timeout)
+        times = {"ttlMs": terms.ttl and terms.ttl * 1000, "timeoutMs": seconds and seconds * 1000}
         key = None if owner_id is None else _key(None, owner_id)
-        lock = {**self._describe(key, kind), "payload": payload, "fenced": fenced, **times}
+        lock = {**self._describe(key, kind), "payload": terms.payload, "fenced": terms.fenced, **times}
         question = {"what": "reserve", "lock": lock, "durationMs": _arguments.duration(duration) * 1000}
         return self._client.reserve(json.dumps(question))
 
@@ -377,9 +369,8 @@ class BaseElection(Handle):
         self._kind = ("campaign", grace, _arguments.flag("keep_trying", keep_trying))
 
     def _campaign(self, address: str, campaign_class: type) -> _native.Request:
-        ttl, _, at_most, _, fenced, _ = self._terms
-        terms = (ttl, None, at_most, _arguments.text("address", address), fenced, False)
-        client = self._client
+        client, address = self._client, _arguments.text("address", address)
+        terms = self._terms._replace(at_least=None, payload=address, reentrant=False)
 
         def create() -> Any:
             return _closing.note(client, campaign_class(), is_for_block=True)

@@ -21,7 +21,7 @@ from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import Any, ParamSpec
 from weakref import WeakValueDictionary
 
-from . import _hosts
+from . import _containment, _drivers, _tasks
 from ._service import warn_once
 
 P = ParamSpec("P")
@@ -50,7 +50,7 @@ def mode() -> str:
 
 
 def _check(function: Callable[P, Exception | None]) -> Callable[P, None]:
-    contained = _hosts.contained(f"the check `{function.__name__}`")(function)
+    contained = _containment.contained(f"the check `{function.__name__}`")(function)
 
     def check(*args: P.args, **kwargs: P.kwargs) -> None:
         if mode() != "off" and (refusal := contained(*args, **kwargs)):
@@ -200,7 +200,8 @@ def uncommitted_argument(place: str, arguments: list[Any], is_job: bool) -> None
         if (module := str(type(value).__module__)).startswith(("psycopg", "sqlite3", "asyncpg")):
             with suppress(Exception):
                 # psycopg also begins a transaction for a read, so only its explicit blocks count.
-                if value._num_transactions if module.startswith("psycopg") else _hosts.in_transaction(value):
+                is_psycopg = module.startswith("psycopg")
+                if value._num_transactions if is_psycopg else _drivers.in_transaction(value):
                     _report_open_transaction(place, is_job)
 
 
@@ -215,7 +216,7 @@ def _report_open_transaction(place: str, is_job: bool) -> None:
 
 @contextmanager
 def in_fence(driver: object) -> Iterator[None]:
-    fence = [driver, _hosts.current_task()]
+    fence = [driver, _tasks.current_task()]
     try:
         if mode() != "off":
             fences.set((*fences.get(), fence))
@@ -236,7 +237,7 @@ def write_around_fence(sql: str, driver: object) -> None:
     if not around or not (write := _WRITE.match(sql)):
         return
     drivers, tasks = zip(*around, strict=True)
-    if driver not in drivers and _hosts.current_task() in (None, *tasks):
+    if driver not in drivers and _tasks.current_task() in (None, *tasks):
         warn_once(
             f"`{write[1]}` ran inside a fence, but on another connection, so it is not fenced; fence the "
             "session or the database alias that it uses, or move it out of the block",

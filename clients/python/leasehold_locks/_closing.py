@@ -5,7 +5,7 @@ from threading import get_ident
 from typing import Any
 from weakref import ref
 
-from . import _hosts, _native
+from . import _native, _tasks
 from ._errors import Closed
 from ._system import register_at_fork
 
@@ -16,7 +16,7 @@ register_at_fork(after_in_child=_holders.clear)
 
 
 def _caller() -> "ref[Any] | int":
-    if task := _hosts.current_task():
+    if task := _tasks.current_task():
         return ref(task)
     greenlet = getattr(sys.modules.get("greenlet"), "getcurrent", None)
     return ref(greenlet()) if greenlet and greenlet().parent is not None else get_ident()

@@ -52,7 +52,7 @@ def _load() -> None:
     if "_sync" in modules:
         # Each import reads the environment's settings.
         modules["_checks"].mode.cache_clear()
-        modules["_hosts"].may_patch.cache_clear()
+        modules["_patching"].may_patch.cache_clear()
         return
     import_module(f"{_PACKAGE}._sync")
     for name, module in sys.modules.copy().items():

@@ -7,8 +7,8 @@ from contextlib import suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Literal, ParamSpec, Protocol, TypeVar, overload
 
-from . import _arguments, _checks, _hosts, _native, _request
-from ._arguments import Options, Seconds
+from . import _arguments, _checks, _contexts, _native, _request
+from ._arguments import Options, Seconds, WithOptions
 from ._lease import Lease
 from ._stops import Stops
 
@@ -111,10 +111,8 @@ class Schedule:
         return (*job, finishes_on_stop, self.polling) if self.is_job else ("mutex",)
 
 
-class Exclusive:
+class Exclusive(WithOptions):
     """Decorates functions so that they run under a mutex."""
-
-    _ends_with_block = False
 
     def __init__(
         self,
@@ -135,8 +133,7 @@ class Exclusive:
         insists = on_busy == "raise" and (on_busy is not RAISE_BY_DEFAULT or schedule.key is not None)
         self._on_busy: _request.OnBusy = "raise-unless-finished" if insists else on_busy
         self._schedule = schedule
-        self._terms = _arguments.terms(options)
-        self._ends_with_block = _arguments.ends_with_block(options)
+        self._set_options(options)
         if schedule.is_job:
             _arguments.refuse_reentrant("a job", options)
 
@@ -208,14 +205,14 @@ class _Locked:
         key = None if self._key is None else _arguments.text("once_for", self._key.render(args, kwargs))
         kind = schedule.kind(key, bool(stops and stops.finishes))
         skips = self.description if options._on_busy == "skip" else None
-        terms = options._terms, options._timeout, options._on_busy, Lease, options._ends_with_block
+        rest = options._terms, options._timeout, options._on_busy, Lease, options._ends_with_block
         return (
             stops,
             key,
-            functools.partial(_request.create, client._native, kind, names, *terms, self._place, skips),
+            functools.partial(_request.create, client._native, kind, names, *rest, self._place, skips),
         )
 
-    @_hosts.block
+    @_contexts.block
     def _running(
         self, guard: Lease, stops: Stops | None, key: str | None, arguments: list[Any]
     ) -> Generator[None]:
@@ -226,9 +223,9 @@ class _Locked:
                     yield
             else:
                 yield
-            # Skip this check for a reentrant lock (`_terms[5]`), because an outer hold of the same lock may
-            # last until the commit.
-            if not (self._options._terms[5] or self._options._ends_with_block or guard._work.transactions):
+            # For a reentrant lock, an outer hold of the same lock may last until the commit.
+            options = self._options
+            if not (options._terms.reentrant or options._ends_with_block or guard._work.transactions):
                 _checks.uncommitted_argument(self._place, arguments, bool(stops))
         finally:
             # If a coroutine is garbage-collected after its loop has closed, this runs in another context,

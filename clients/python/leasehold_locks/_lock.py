@@ -28,7 +28,7 @@ class Lock:
         import threading
 
         # Threads take a local lock first, so that one that has lost the mutex cannot release another's hold.
-        local = threading.RLock() if self._mutex._terms[5] else threading.Lock()
+        local = threading.RLock() if self._mutex._terms.reentrant else threading.Lock()
         return self._states.setdefault(os.getpid(), (local, []))
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
@@ -53,7 +53,7 @@ class Lock:
         local, guards = self._state()
         if not guards:
             raise RuntimeError("this object does not hold the lock; release it where it was acquired")
-        if self._mutex._terms[5]:
+        if self._mutex._terms.reentrant:
             if not local.acquire(blocking=False):
                 raise RuntimeError("another thread holds this reentrant lock; release it in that thread")
             local.release()

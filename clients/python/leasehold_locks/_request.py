@@ -25,7 +25,7 @@ def create(
     _green.refuse_eventlet(waits=timeout != 0)
     tracker = Tracker(client, kind[0], names[0], protects=not ends_with_block, is_for_block=on_busy != "none")
     tracker.refusal = _hooks.install()
-    if terms[5]:
+    if terms.reentrant:
         tracker.check_generators(place)
     return _native.Request(
         client, kind, names, terms, timeout, on_busy, guard_class, tracker, skips, reservation

@@ -11,7 +11,7 @@ from functools import cache, wraps
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from . import _hosts, _native, _service, _system
+from . import _containment, _contexts, _native, _patching, _service, _system
 from ._errors import InvalidInput
 
 if TYPE_CHECKING:
@@ -79,16 +79,16 @@ class Stops:
             self._before += getattr(frame.f_locals.get("self"), "_exiting", False)
         return cancel(*args, **kwargs)
 
-    @_hosts.block
+    @_contexts.block
     def reported_to(self, hold: _native.Hold, place: str, key: str | None) -> Generator[None]:
         try:
             with ExitStack() as stack:
                 if self._task and not self.finishes and sys.version_info < (3, 13):
-                    stack.enter_context(_hosts.wrapped(self._task, "cancel", self._cancel))
+                    stack.enter_context(_patching.wrapped(self._task, "cancel", self._cancel))
                 yield
         except BaseException as error:
             is_exit = isinstance(error, SystemExit)
-            if _hosts.is_from_signal_handler(error) if is_exit else not isinstance(error, Exception):
+            if _containment.is_from_signal_handler(error) if is_exit else not isinstance(error, Exception):
                 hold.note_stop()
             raise
         finally:

@@ -75,7 +75,7 @@ def _receive(read: Callable[[Any], _T], start: Callable[..., _native.Call], *arg
 def _acquire(handle: Handle, kind: tuple[Any, ...], timeout: Seconds | None, guard_class: type) -> Any:
     call = handle._request(kind, timeout, "none", guard_class).start()
     try:
-        _unstored.protect(guard := call.wait(), at_least=handle._terms[1])
+        _unstored.protect(guard := call.wait(), at_least=handle._terms.at_least)
     except BaseException:
         call.cancel()
         raise

@@ -10,7 +10,7 @@ from bisect import bisect_right
 from types import CodeType, FrameType
 from typing import Literal, TypeAlias
 
-from . import _checks, _hosts
+from . import _checks, _containment
 
 _Use: TypeAlias = Literal["stored", "returned", "dropped", "dropped in a loop"]
 
@@ -96,7 +96,7 @@ def _is_undecorated(frame: FrameType) -> bool:
     return getattr(found, "__code__", None) is frame.f_code
 
 
-@_hosts.contained("the check for unstored guards")
+@_containment.contained("the check for unstored guards")
 def _refusal(guard: object, callee: FrameType) -> Exception | None:
     method = callee.f_code.co_name
     while frame := callee.f_back:

@@ -73,7 +73,7 @@ async def _acquire(handle: Handle, kind: tuple[Any, ...], timeout: Seconds | Non
     task = current_task()
     call = handle._request(kind, timeout, "none", guard_class).start(task)
     try:
-        _unstored.protect(guard := await wait(call), at_least=handle._terms[1])
+        _unstored.protect(guard := await wait(call), at_least=handle._terms.at_least)
     except BaseException:
         call.cancel()
         raise

@@ -18,7 +18,7 @@ from django.db import connections
 from django.db.backends.base.creation import BaseDatabaseCreation
 from django.db.backends.signals import connection_created
 
-from . import _arguments, _hosts, _native, _service
+from . import _arguments, _native, _patching, _service
 from ._arguments import EngineOptions, Seconds
 from ._sync import Client, _wait
 
@@ -299,7 +299,7 @@ def _on_connection(connection: Any, **_: object) -> None:
 
 # The clients must disconnect before these steps, because PostgreSQL neither copies nor drops a database that
 # is in use. Django has no signal for them.
-if _hosts.may_patch("django"):
+if _patching.may_patch("django"):
     for _step in "create_test_db", "clone_test_db", "destroy_test_db":
         setattr(BaseDatabaseCreation, _step, _disconnecting(getattr(BaseDatabaseCreation, _step)))
 else:

@@ -34,7 +34,7 @@ def as_in_a_new_process(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     count, earlier = lh._native.stop_count, lh._native.stop_count()
     monkeypatch.setattr("leasehold_locks._native.stop_count", lambda: count() - earlier)
     monkeypatch.setattr("leasehold_locks._service._warned", set())
-    monkeypatch.setattr("leasehold_locks._hosts._failed", failed := set())
+    monkeypatch.setattr("leasehold_locks._containment._failed", failed := set())
     lh._transactions.progress.works.set(())
     lh._checks.mode.cache_clear()
     yield

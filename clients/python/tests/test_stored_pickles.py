@@ -4,6 +4,7 @@
 """
 
 import base64
+import io
 import json
 import pickle
 from collections.abc import Iterator
@@ -75,6 +76,23 @@ def test_a_mutex_keeps_reentry_and_its_minimum_hold(other: lh.Client) -> None:
         assert inner.token == outer.token
     assert is_free(load("Mutex with at_least"))
     assert not is_free(other.mutex("kept"))
+
+
+@pytest.mark.parametrize("name", ["Mutex", "aio.Pool", "Election", "exclusive"])
+def test_options_are_pickled_without_a_class_that_older_workers_lack(name: str) -> None:
+    def terms(data: bytes) -> Any:
+        class Recorder:
+            def __init__(self, *_: object) -> None: ...
+
+        class Reader(pickle.Unpickler):
+            def find_class(self, module: str, name: str) -> type:
+                assert name.encode() in stored, f"{module}.{name} is new"
+                return Recorder
+
+        return Reader(io.BytesIO(data)).load()._terms
+
+    stored = base64.b64decode(STORED[name])
+    assert terms(pickle.dumps(load(name))) == terms(stored)
 
 
 def test_a_lock_keeps_its_mutex(other: lh.Client) -> None:

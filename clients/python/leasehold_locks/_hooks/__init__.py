@@ -7,7 +7,7 @@ Each module imports only those that follow it: `sessions`, `stale`, `objects`, `
 import sys
 from collections.abc import Callable
 
-from .. import _hosts, _service
+from .. import _containment, _patching, _service
 from . import django, sessions, sqlalchemy, thread_pool
 
 _DJANGO = "django.db.transaction"
@@ -42,11 +42,11 @@ def install() -> str | None:
 
 
 def _attempt(library: str, hook: Callable[[], None]) -> bool:
-    if not _hosts.may_patch(library):
+    if not _patching.may_patch(library):
         return False
     is_supported = False
     try:
-        is_supported = _hosts.require_supported(library)
+        is_supported = _patching.require_supported(library)
         hook()
     except Exception as error:
         _note_failure(library, error, is_supported=is_supported)
@@ -55,7 +55,7 @@ def _attempt(library: str, hook: Callable[[], None]) -> bool:
 
 
 def _note_failure(library: str, error: Exception, *, is_supported: bool) -> None:
-    if _hosts.is_from_signal_handler(error):
+    if _containment.is_from_signal_handler(error):
         raise error
     if is_supported:
         _refusals.append(

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from functools import cache, partial
 from typing import Any
 
-from .. import _hosts
+from .. import _drivers, _patching
 from .._transactions import link, statements, transaction
 from .._transactions.progress import Work
 from .._transactions.snapshot import Snapshot
@@ -24,7 +24,7 @@ class Transaction(transaction.Transaction):
         super().__init__(connection)
         # Under a `TestCase`, the savepoint that stands for the transaction.
         self.root: str | None = None
-        if _hosts.test_blocks(connection):
+        if _drivers.test_blocks(connection):
             self.root = _test_root(connection) or next(filter(None, connection.savepoint_ids[::-1]), None)
 
     @staticmethod
@@ -65,7 +65,7 @@ class Transaction(transaction.Transaction):
 
 def _test_root(connection: Any) -> str | None:
     """Returns the savepoint of the application's outermost `atomic` block under a `TestCase`."""
-    return next(filter(None, connection.savepoint_ids[_hosts.test_blocks(connection) - 1 :]), None)
+    return next(filter(None, connection.savepoint_ids[_drivers.test_blocks(connection) - 1 :]), None)
 
 
 class _Link(link.Link):
@@ -79,7 +79,7 @@ class _Link(link.Link):
 
     def will_commit_later(self) -> bool:
         connection = self.handle
-        if connection.in_atomic_block and _hosts.test_blocks(connection):
+        if connection.in_atomic_block and _drivers.test_blocks(connection):
             return _test_root(connection) is not None
         return not connection.closed_in_transaction and (
             connection.in_atomic_block or not connection.autocommit
@@ -92,7 +92,7 @@ class _Link(link.Link):
         snapshot = vars(self.handle).get(SNAPSHOT)
         return (
             snapshot
-            if snapshot and self.will_commit_later() and not _hosts.test_blocks(self.handle)
+            if snapshot and self.will_commit_later() and not _drivers.test_blocks(self.handle)
             else None
         )
 
@@ -104,7 +104,7 @@ class _Link(link.Link):
 def _execute(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Any) -> Any:
     if is_idle(connection := context["connection"]):
         if SNAPSHOT in connection.__dict__ and not connection.autocommit:
-            vars(connection)[SNAPSHOT].note(connection, _hosts.sql_text(sql, None), False)
+            vars(connection)[SNAPSHOT].note(connection, _drivers.sql_text(sql, None), False)
         return execute(sql, params, many, context)
     # A cursor with a name is on the server.
     is_streamed = many or bool(getattr(context["cursor"].cursor, "name", None))
@@ -114,7 +114,7 @@ def _execute(execute: Callable[..., Any], sql: Any, params: Any, many: bool, con
 def _follow(connection: Any, statement: object, run: Callable[[], Any], *, is_streamed: bool) -> Any:
     own = _Link(connection, connection.vendor)
     own.is_streamed = is_streamed
-    with statements.following(own, _hosts.sql_text(statement, connection.connection)):
+    with statements.following(own, _drivers.sql_text(statement, connection.connection)):
         return run()
 
 
@@ -157,7 +157,7 @@ def _watch(connection: Any, signal: object = None, **_: object) -> None:
 def _watch_debug_cursors(cls: type) -> None:
     """With DEBUG, PostgreSQL's cursors have their own methods for COPY, which bypass `__getattr__`."""
     for name in _BYPASSES.keys() & vars(cls).keys():
-        _hosts.wrap(
+        _patching.wrap(
             cls,
             name,
             lambda method, cursor, *args, **kwargs: _bypass(
@@ -178,7 +178,7 @@ def install() -> None:
     cursor_class.__getattr__ = lambda self, name: (
         _attribute(get, self, name) if name in _BYPASSES else get(self, name)
     )
-    _hosts.wrap(
+    _patching.wrap(
         CursorWrapper,
         "callproc",
         lambda method, cursor, *args, **kwargs: _bypass(cursor, "CALL", method, cursor, *args, **kwargs),

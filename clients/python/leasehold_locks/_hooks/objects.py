@@ -13,7 +13,7 @@ from functools import wraps
 from math import inf
 from typing import Any, NamedTuple
 
-from .. import _hosts
+from .. import _patching, _tasks
 from .._transactions import progress
 from .._transactions.progress import Work
 from .._transactions.transaction import SNAPSHOT
@@ -21,7 +21,7 @@ from .._transactions.transaction import SNAPSHOT
 # When each attribute was loaded and last read, the lock under which the object was changed, and a `_Replaced`
 # for each column that a refresh has changed.
 _LOADED, _READ, CHANGED, REPLACED = (
-    f"_leasehold_{name}_{id(_hosts)}" for name in ("loaded", "read", "changed", "replaced")
+    f"_leasehold_{name}_{id(_patching)}" for name in ("loaded", "read", "changed", "replaced")
 )
 _EAGER = {"joined", False, "selectin", "subquery", "immediate"}
 
@@ -226,7 +226,7 @@ def _may_be_outdated(session: Any, instance: Any) -> bool:
 
     # A flush expects no query, and an async session can run none outside its own methods.
     aio = sys.modules.get("sqlalchemy.ext.asyncio")
-    if session._flushing or (aio and aio.async_session(session) and not _hosts.in_async_session()):
+    if session._flushing or (aio and aio.async_session(session) and not _tasks.in_async_session()):
         return False
     state, under = instance_state(instance), _protecting()
     columns = [each.key for each in state.mapper.column_attrs if not each.deferred and each.key in state.dict]
@@ -279,7 +279,7 @@ def install() -> None:
         found = look_up(*args, **kw)
         return None if found is hidden() and "lazy_loaded_from" not in kw else found
 
-    _hosts.wrap(Session, "_get_impl", _get)
+    _patching.wrap(Session, "_get_impl", _get)
     attributes.InstrumentedAttribute.__get__ = get  # type: ignore[method-assign]
     vars(loading)["_instance_processor"] = instance_processor
     Session._identity_lookup = identity_lookup  # type: ignore[method-assign]

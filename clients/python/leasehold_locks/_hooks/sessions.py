@@ -5,7 +5,7 @@ from functools import wraps
 from typing import Any
 from weakref import ref
 
-from .. import _hosts
+from .. import _drivers, _patching
 from .._transactions import progress
 from .._transactions.link import Link
 from .._transactions.progress import Work
@@ -139,7 +139,7 @@ def _flush(flush: Callable[..., None], session: Any, *args: Any, **kwargs: Any) 
             if (
                 will_commit_later(connection)
                 and connection.in_transaction()
-                and not _hosts.autocommits(connection)
+                and not _drivers.autocommits(connection)
             ):
                 pending.pass_on(OfConnection.of(connection))
             else:
@@ -152,7 +152,7 @@ def install() -> None:
     from sqlalchemy.orm import Session, SessionTransaction
     from sqlalchemy.orm.state import InstanceState
 
-    _hosts.require(Session, "_is_clean", "_dirty_states", "_flush")
+    _patching.require(Session, "_is_clean", "_dirty_states", "_flush")
     works = progress.works.get
     modify, attach, connect = (
         InstanceState._modified_event,
@@ -190,7 +190,7 @@ def install() -> None:
     objects.install()
     InstanceState._modified_event = modified_event  # type: ignore[method-assign]
     Session._before_attach = before_attach  # type: ignore[method-assign]
-    _hosts.wrap(Session, "_flush", _flush)
+    _patching.wrap(Session, "_flush", _flush)
     if is_under_test():
         SessionTransaction._connection_for_bind = connection_for_bind  # type: ignore[method-assign]
-        _hosts.wrap(Session, "begin", begin)
+        _patching.wrap(Session, "begin", begin)

@@ -13,7 +13,7 @@ from traceback import walk_stack
 from typing import Any, NamedTuple
 from weakref import ref
 
-from .. import _hosts, _native
+from .. import _drivers, _native, _patching, _tasks
 from .._transactions import link, progress, statements, transaction
 from .._transactions.progress import Work
 from .._transactions.snapshot import Snapshot
@@ -41,7 +41,7 @@ flushing: ContextVar[Flush | None] = ContextVar("leasehold_locks.flushing", defa
 
 def wait(release: _native.Call) -> object:
     """Waits for a call, and lets other tasks run meanwhile if an async session or connection is calling."""
-    if not _hosts.in_async_session():
+    if not _tasks.in_async_session():
         return release.wait()
     from sqlalchemy import util
 
@@ -77,7 +77,7 @@ class OfConnection(transaction.Transaction):
 
     def has_writes(self) -> bool:
         # The application may have committed through the driver.
-        return self.handle() is not None and _hosts.in_transaction(self.driver()) is not False
+        return self.handle() is not None and _drivers.in_transaction(self.driver()) is not False
 
     def _commit(self, commit: Callable[..., None], *args: Any, **kwargs: Any) -> Any:
         # A refusal must roll back, because SQLAlchemy assumes that a failed commit has ended the transaction.
@@ -179,7 +179,7 @@ def _follow(connection: Any, sql: str, run: Callable[[], Any], options: Any) -> 
         if (followed := vars(connection).get(STATE)) and not connection.in_transaction():
             followed.end(has_committed=False)
     # Only now can the driver tell whether it has committed the statement by itself.
-    if followed and followed.works and not connection.closed and _hosts.autocommits(connection):
+    if followed and followed.works and not connection.closed and _drivers.autocommits(connection):
         progress.note_write(progress.current())
         followed.settle(has_committed=True)
     return result
@@ -227,7 +227,7 @@ def is_under_test() -> bool:
 def install() -> None:
     from sqlalchemy.engine import Connection
 
-    _hosts.require(Connection, "_commit_impl", "_rollback_impl", "_is_autocommit_isolation")
+    _patching.require(Connection, "_commit_impl", "_rollback_impl", "_is_autocommit_isolation")
     create, execute = Connection.__init__, Connection._execute_context
     pooled = vars(sys.modules["sqlalchemy.pool.base"])["_ConnectionFairy"]
     get_driver, get_cursor = vars(Connection)["connection"].fget, pooled.cursor
@@ -278,4 +278,4 @@ def install() -> None:
     ):
         setattr(Connection, name, wrapper)
     if is_under_test():
-        _hosts.wrap(Connection, "begin", begin)
+        _patching.wrap(Connection, "begin", begin)

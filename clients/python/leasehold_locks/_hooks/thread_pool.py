@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import wraps
 from typing import Any
 
-from .. import _hosts
+from .. import _tasks
 from .._transactions import progress
 from .._transactions.tracker import sender, streams, this_task
 
@@ -35,7 +35,7 @@ def install() -> None:
 
     @wraps(run_sync)
     async def run_for_task(func: Callable[..., Any], *args: Any, **options: Any) -> Any:
-        if _hosts.current_task() is None:
+        if _tasks.current_task() is None:
             return await run_sync(func, *args, **options)
         if works.get() and options.get("limiter") is None:
             options["limiter"] = choose_limiter()
@@ -72,7 +72,7 @@ def install_streams() -> None:
 
     @wraps(stream)
     async def stream_response(self: Any, *args: Any, **kwargs: Any) -> None:
-        if task := _hosts.current_task():
+        if task := _tasks.current_task():
             streams[task] = getattr(self, "_leasehold_task", None)
         await stream(self, *args, **kwargs)
 

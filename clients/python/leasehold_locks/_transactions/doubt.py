@@ -3,7 +3,7 @@
 from collections.abc import Generator
 from contextlib import suppress
 
-from .. import _hosts, _native
+from .. import _contexts, _native
 from .link import Link
 from .progress import Work
 from .transaction import FENCE, STATE
@@ -29,7 +29,7 @@ def _sum(link: Link, query: str | None) -> int | None:
     return sum(int(row[-1]) for row in rows) if rows else None
 
 
-@_hosts.block
+@_contexts.block
 def following(link: Link, under: list[Work], *, reads_table: bool) -> Generator[None]:
     """Reports what the query in the block has done. Only a job needs to know for certain that it wrote."""
     known = vars(link.handle).get(STATE)

@@ -5,7 +5,7 @@ from contextvars import ContextVar
 from itertools import count
 from typing import Any
 
-from .. import _hosts, _native
+from .. import _native, _patching
 from .._errors import Lost
 
 works: ContextVar[tuple["Work", ...]] = ContextVar("leasehold_locks.works", default=())
@@ -63,7 +63,7 @@ class Work:
         is_own = vars(loss).setdefault("_work", self.id) == self.id
         # Read the writers first, because one that ends sets `is_partial` before it leaves that set.
         writers = self.writers.copy()
-        if not all(each.is_refused for each in writers) or self.is_partial or _hosts.has_unseen_orm():
+        if not all(each.is_refused for each in writers) or self.is_partial or _patching.has_unseen_orm():
             loss.progress = "partial"
         elif is_own and writers:
             loss.progress = "rolled-back"

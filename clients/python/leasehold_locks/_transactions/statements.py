@@ -4,7 +4,7 @@ import re
 from collections.abc import Generator
 from contextlib import nullcontext
 
-from .. import _checks, _hosts
+from .. import _checks, _contexts
 from .._native import Statement
 from . import doubt, progress
 from .link import Link
@@ -15,7 +15,7 @@ _MYSQL_DEADLOCK = 1213
 _PLAIN_INSERT = re.compile(r"\s*INSERT\b(?!.*\b(?:SELECT|UPDATE)\b)", re.I | re.S)
 
 
-@_hosts.block
+@_contexts.block
 def following(link: Link, sql: str) -> Generator[None]:
     """Follows the statements of one text, which the block runs."""
     under = progress.current()

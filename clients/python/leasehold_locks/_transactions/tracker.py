@@ -5,7 +5,7 @@ from contextvars import ContextVar
 from typing import Any
 from weakref import WeakKeyDictionary, ref
 
-from .. import _checks, _closing, _hosts, _native
+from .. import _checks, _closing, _native, _tasks
 from . import abandoned, progress
 from .progress import Work
 from .transaction import Transaction, keeping
@@ -18,7 +18,7 @@ streams: WeakKeyDictionary[object, object] = WeakKeyDictionary()
 
 def this_task() -> object:
     """Returns a weak reference to the task for which the caller works, if there is one."""
-    if not (task := _hosts.current_task()):
+    if not (task := _tasks.current_task()):
         return sender.get()
     # A weak reference stays hashable after the task's end only if it has been hashed before.
     hash(weak := ref(task))

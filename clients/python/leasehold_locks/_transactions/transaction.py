@@ -4,7 +4,7 @@ from collections.abc import Callable, Generator, Iterable
 from typing import Any, Self
 from weakref import WeakValueDictionary, finalize, ref
 
-from .. import _checks, _hosts, _native
+from .. import _checks, _contexts, _drivers, _native, _tasks
 from .._errors import Lost
 from .._system import register_at_fork
 from . import abandoned, progress
@@ -13,7 +13,7 @@ from .progress import Work, Writer
 
 # Attributes of connections and sessions. Another copy of the package may follow the same ones.
 STATE, FENCE, SNAPSHOT, _HOOKED = (
-    f"_leasehold_{name}_{id(_hosts)}" for name in ("transaction", "fence", "snapshot", "hooked")
+    f"_leasehold_{name}_{id(_drivers)}" for name in ("transaction", "fence", "snapshot", "hooked")
 )
 
 
@@ -142,7 +142,7 @@ class Transaction:
 
     def check(self) -> None:
         """Raises `Lost` unless the kept locks are held. They are not given up from now on."""
-        self.is_aborted |= bool(_hosts.is_aborted(self.driver()))
+        self.is_aborted |= bool(_drivers.is_aborted(self.driver()))
         try:
             if self.native:
                 self.native.prepare()
@@ -164,7 +164,7 @@ class Transaction:
             raise
         has_committed = False
         try:
-            with _hosts.committing():
+            with _tasks.committing():
                 result = commit()
             has_committed = not self.is_aborted
             return result
@@ -229,7 +229,7 @@ def rolling_back(transaction: Transaction, method: Callable[..., Any], /, *args:
         transaction.end(has_committed=False)
 
 
-@_hosts.block
+@_contexts.block
 def fenced(fence: Writer, *handles: object) -> Generator[None]:
     """Makes the writes of these connections and sessions count as the fence's during the block."""
     try:

@@ -7,8 +7,8 @@ from typing import Any
 
 from django.db.transaction import atomic
 
+from .._drivers import test_blocks
 from .._hooks.django import Transaction
-from .._hosts import test_blocks
 from .._transactions.link import run
 from ..django import _connection
 from . import _triggers

@@ -6,8 +6,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
 from .. import _native, _service
+from .._drivers import in_transaction, is_aborted, sql_text
 from .._errors import Lost
-from .._hosts import in_transaction, is_aborted, sql_text
 from .._transactions.link import has_escapes, run
 from ._sql import Marks, dialect_of
 

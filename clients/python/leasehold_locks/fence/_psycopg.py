@@ -15,7 +15,7 @@ from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.rows import tuple_row
 
 from .._asyncio import committing, wait
-from .._hosts import is_aborted, sql_text
+from .._drivers import is_aborted, sql_text
 from .._native import Call
 from .._transactions import link, statements
 from .._transactions import transaction as followed

@@ -3,7 +3,7 @@
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 
-from .. import _checks, _hooks, _hosts
+from .. import _checks, _contexts, _hooks
 from .._errors import Lost, Stale
 from .._lease import Lease
 from .._native import SqlFence
@@ -43,7 +43,7 @@ class Marks:
         # Whether COMMIT may have been sent.
         self.is_sent = False
 
-    @_hosts.block
+    @_contexts.block
     def watching(self, driver: object, *handles: object) -> Generator[None]:
         """Registers the fence as open on these handles, for `Lost.progress` and for `_checks`."""
         _hooks.install()

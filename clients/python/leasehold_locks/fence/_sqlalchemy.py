@@ -10,7 +10,7 @@ from sqlalchemy import event, text
 from sqlalchemy.engine import Connection
 from sqlalchemy.orm import Session, scoped_session
 
-from .. import _hosts
+from .. import _drivers, _patching
 from .._asyncio import committing
 from .._errors import Lost
 from .._native import FenceStep, SqlFence
@@ -28,7 +28,7 @@ _hooked: WeakSet[Session | Connection] = WeakSet()
 
 
 def transaction(marks: Marks, target: object) -> object:
-    if _hosts.version("sqlalchemy") < (2, 0) or not hasattr(Connection, "_handle_dbapi_exception"):
+    if _patching.version("sqlalchemy") < (2, 0) or not hasattr(Connection, "_handle_dbapi_exception"):
         raise RuntimeError("the fence needs SQLAlchemy 2; install that, or use until_commit.sqlalchemy()")
     if isinstance(target, scoped_session):
         target = target()
@@ -89,7 +89,7 @@ def _enter(target: Session | Connection, marks: Marks, stack: ExitStack) -> Moni
     with marks.raising(connection.dialect.name, ":p{}") as fence:
         for step in fence.steps:
             _run(connection, step)
-    if (autocommits := _hosts.autocommits(connection)) is None:
+    if (autocommits := _drivers.autocommits(connection)) is None:
         raise RuntimeError(
             "with this driver, the fence needs SQLAlchemy 2.0.43 to rule out autocommit; upgrade it"
         )
@@ -192,7 +192,7 @@ def _ending(connection: Connection, marks: Marks, fence: SqlFence, monitor: Moni
     try:
         # Wrap this private method, because the event `handle_error` exists only for a whole SQLAlchemy
         # engine, not for one connection.
-        with _hosts.wrapped(connection, "_handle_dbapi_exception", on_error):
+        with _patching.wrapped(connection, "_handle_dbapi_exception", on_error):
             yield
     finally:
         del _monitors[connection]

@@ -8,7 +8,7 @@ from typing import Any
 from weakref import WeakSet
 
 from .. import _checks
-from .._hosts import current_task
+from .._tasks import current_task
 
 # The blocks that this context is in, or was in when it was copied for a task.
 _blocks: ContextVar[tuple["Block", ...]] = ContextVar("leasehold_locks.blocks", default=())
