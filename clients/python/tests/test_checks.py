@@ -18,6 +18,8 @@ from support import run
 
 import leasehold_locks as lh
 
+pytestmark = [pytest.mark.versions, pytest.mark.old_sqlalchemy]
+
 
 class CeleryTask:
     def __call__(self, number: int) -> int:
@@ -131,7 +133,7 @@ def test_a_check_that_fails_switches_itself_off(locks: lh.Client, caplog: pytest
     assert work(future) is work(future) is future
     [message] = logged(caplog)
     assert "`lazy_result` is switched off" in message
-    lh._hosts._failed.clear()
+    lh._containment._failed.clear()
 
 
 @pytest.mark.parametrize("is_too_old", [True, False])

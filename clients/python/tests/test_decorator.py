@@ -19,6 +19,7 @@ from support import eventually, in_loop, is_free
 
 import leasehold_locks as lh
 
+pytestmark = pytest.mark.versions
 DAY = timedelta(days=1)
 
 

@@ -1,6 +1,7 @@
 import pytest
 from support import run
 
+pytestmark = pytest.mark.versions
 PATCH = "from gevent import monkey; monkey.patch_all()"
 
 

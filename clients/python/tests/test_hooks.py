@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 from support import run
 
+pytestmark = pytest.mark.versions
 ORMS = """
 import logging, sys
 import django.conf, django.db.backends.utils, django.db.backends.base.base, django.db.transaction

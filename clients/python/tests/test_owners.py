@@ -19,6 +19,8 @@ from support import claims, eventually, in_loop, is_free, read_line, script
 
 import leasehold_locks as lh
 
+pytestmark = pytest.mark.versions
+
 
 @pytest.fixture(params=["to_thread", "executor", "anyio", "asgiref", "multiprocessing"])
 def in_pool(request: pytest.FixtureRequest) -> Iterator[Callable[..., Any]]:

@@ -10,6 +10,7 @@ from support import eventually, read_line, run, script
 
 import leasehold_locks as lh
 
+pytestmark = pytest.mark.versions
 ALERTS = Path(__file__).resolve().parents[3] / "monitoring/alerts.yml"
 
 

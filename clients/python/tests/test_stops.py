@@ -9,6 +9,8 @@ from support import in_loop, run
 
 import leasehold_locks as lh
 
+pytestmark = pytest.mark.versions
+
 
 def test_signals(url: str) -> None:
     code = """

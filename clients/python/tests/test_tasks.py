@@ -10,6 +10,8 @@ from support import eventually, read_line, run, script
 
 import leasehold_locks as lh
 
+pytestmark = pytest.mark.versions
+
 
 @pytest.mark.parametrize("at_most_once", [False, True])
 @pytest.mark.parametrize("occurrence", [{"once_for": "k"}, {"once_per": 86400}])

@@ -27,6 +27,7 @@ from support import eventually, in_loop
 import leasehold_locks as lh
 from leasehold_locks.testing import IsolatedLocks
 
+pytestmark = pytest.mark.versions
 Execute = Callable[[str], object]
 Fence = Callable[..., AbstractContextManager[Execute]]
 Server = Callable[[str], str]

@@ -26,6 +26,7 @@ from support import PATIENCE, claims, eventually, in_loop, run
 import leasehold_locks as lh
 from leasehold_locks.testing import IsolatedLocks
 
+pytestmark = pytest.mark.versions
 on_postgres = pytest.mark.parametrize("database", ["postgres"], indirect=True)
 on_sqlite = pytest.mark.parametrize("database", ["sqlite"], indirect=True)
 

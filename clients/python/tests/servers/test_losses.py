@@ -23,6 +23,7 @@ from support import in_loop
 import leasehold_locks as lh
 from leasehold_locks.testing import IsolatedLocks
 
+pytestmark = pytest.mark.versions
 WRITE = "INSERT INTO seats VALUES (1)"
 SCHEMA = "CREATE TABLE seats (n int)", "CREATE TABLE deferred (n int UNIQUE DEFERRABLE INITIALLY DEFERRED)"
 # A step is a word of `Player.play` or a statement. A list is a block, followed by its steps.

@@ -81,6 +81,8 @@ def test_locks_and_fences(server: Server, tmp_path: Path, name: str) -> None:
         assert client.get("sold:{42}") == b"1"
 
 
+@pytest.mark.versions
+@pytest.mark.old_sqlalchemy
 @pytest.mark.parametrize(
     "options", [[], pytest.param(["--parallel=2"], marks=pytest.mark.long)], ids=["serial", "parallel"]
 )

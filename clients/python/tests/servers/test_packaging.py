@@ -71,6 +71,7 @@ def assert_first_example_runs(scripts: Path, env: dict[str, str]) -> None:
     )
 
 
+@pytest.mark.wheels
 def test_compiles_a_wheel_that_runs_the_first_example(
     wheels: Path, scripts: Path, env: dict[str, str]
 ) -> None:
@@ -79,6 +80,7 @@ def test_compiles_a_wheel_that_runs_the_first_example(
     assert_first_example_runs(scripts, env)
 
 
+@pytest.mark.wheels
 def test_compiles_the_command_which_the_extra_installs(
     wheels: Path, scripts: Path, env: dict[str, str]
 ) -> None:
@@ -89,6 +91,7 @@ def test_compiles_the_command_which_the_extra_installs(
     )
 
 
+@pytest.mark.wheels
 def test_compiles_the_last_commit_from_a_git_url(scripts: Path, env: dict[str, str]) -> None:
     commit = output("git", "rev-parse", "HEAD", cwd=ROOT)
     url = f"git+file://{ROOT}@{commit}#subdirectory=clients/python"

@@ -24,7 +24,11 @@ from support import in_loop
 
 import leasehold_locks as lh
 
-pytestmark = pytest.mark.parametrize("database", ["postgres"], indirect=True)
+pytestmark = [
+    pytest.mark.versions,
+    pytest.mark.old_sqlalchemy,
+    pytest.mark.parametrize("database", ["postgres"], indirect=True),
+]
 
 
 @pytest.fixture

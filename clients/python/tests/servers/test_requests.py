@@ -15,7 +15,7 @@ from support import PATIENCE, claims, eventually, in_loop
 
 import leasehold_locks as lh
 
-pytestmark = pytest.mark.parametrize("database", ["postgres"], indirect=True)
+pytestmark = [pytest.mark.versions, pytest.mark.parametrize("database", ["postgres"], indirect=True)]
 
 
 @pytest.fixture

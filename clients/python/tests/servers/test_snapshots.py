@@ -12,7 +12,11 @@ from sqlalchemy.orm.exc import StaleDataError
 
 import leasehold_locks as lh
 
-pytestmark = pytest.mark.parametrize("database", ["mysql"], indirect=True)
+pytestmark = [
+    pytest.mark.versions,
+    pytest.mark.old_sqlalchemy,
+    pytest.mark.parametrize("database", ["mysql"], indirect=True),
+]
 refused = partial(pytest.raises, RuntimeError, match="READ COMMITTED.*ends_with_block")
 
 

@@ -16,7 +16,11 @@ from support import in_loop
 import leasehold_locks as lh
 
 # SQLAlchemy 1.4 warns of decimals on SQLite.
-pytestmark = pytest.mark.filterwarnings("ignore:Dialect sqlite")
+pytestmark = [
+    pytest.mark.versions,
+    pytest.mark.old_sqlalchemy,
+    pytest.mark.filterwarnings("ignore:Dialect sqlite"),
+]
 
 Color = enum.Enum("Color", "red green")
 

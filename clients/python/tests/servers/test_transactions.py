@@ -18,6 +18,8 @@ from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 import leasehold_locks as lh
 from leasehold_locks.testing import IsolatedLocks
 
+pytestmark = [pytest.mark.versions, pytest.mark.old_sqlalchemy]
+
 
 def test_no_update_is_lost(begin: Any, database: str, table: str, locks: lh.Client) -> None:
     def sell(_: int) -> None:

@@ -15,6 +15,7 @@ from support import in_loop
 
 import leasehold_locks as lh
 
+pytestmark = pytest.mark.versions
 on_postgres = pytest.mark.parametrize("database", ["postgres"], indirect=True)
 on_sqlite = pytest.mark.parametrize("database", ["sqlite"], indirect=True)
 on_servers = pytest.mark.parametrize("database", ["postgres", "mysql"], indirect=True)
