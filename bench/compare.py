@@ -3,8 +3,8 @@
 Each library runs in worker processes of its own, whose arguments are LIBRARY URL NAME TASKS. If NAME
 ends with a slash, a worker appends a new number for each hold. For each line of its input, it locks and
 releases until the time on that line. It then prints `times:` and the time of each hold. Times are
-nanoseconds of the monotonic clock, which processes share on Linux. For Python and Java, a second number
-on the line is a pause after each release, in milliseconds.
+nanoseconds of the monotonic clock, which processes share on Linux. For Python's threads and Java, a second
+number on the line is a pause after each release, in milliseconds.
 """
 
 import functools
@@ -23,10 +23,12 @@ from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parent.parent
+# It counts as a language, because it has a worker of its own.
+ASYNCIO = "Python's asyncio"
 ROUNDS, ROUND_SECONDS = 11, 0.2
 # The holds of each worker before the first round. A JIT compiler counts calls, so a fixed time would
 # leave the slower library colder.
-WARM_UP_HOLDS = {"Python": 500, "Java": 10_000, "Node": 10_000}
+WARM_UP_HOLDS = {"Python": 500, ASYNCIO: 500, "Java": 10_000, "Node": 10_000}
 # What a simulated network adds to each reply of a server, and to each of its flushes.
 REPLY_MICROS, FLUSH_MICROS = 500, 1000
 # The pause between occasional locks. Their rounds are longer, because they have few locks.
@@ -94,6 +96,8 @@ def install_node(programs: Path, into: Path) -> Command:
 @functools.cache
 def worker_command(programs: Path, language: str) -> Command:
     """Installs the language's library and its peers beside the programs."""
+    if language == ASYNCIO:
+        return [*worker_command(programs, "Python")[:-1], "bench/python/aio_worker.py"]
     into = programs / "workers" / language
     into.mkdir(parents=True, exist_ok=True)
     return {"Python": install_python, "Java": install_java, "Node": install_node}[language](programs, into)

@@ -7,6 +7,10 @@ of the same interface's mutex. Run it on an idle Linux machine, after `.ci/serve
 Each library runs in a worker process, whose argument is the engine's URL. For each input line FEATURE NAME
 SIZE COUNT, the worker makes that many calls, and prints `done:`. The locks that a call needs are NAME, or
 NAME/0 up to SIZE.
+
+A feature STEP:KIND names the reservation of a mutex, a permit or a pool's member by an owner id. The step
+`reserve` makes one and ends it. The others use one that exists: `repeat` reserves again, `extend` extends it,
+and `work` takes and releases a guard under it.
 """
 
 import argparse
@@ -52,6 +56,11 @@ FEATURES = {
     # Rust's fence takes one lock, and has a benchmark of its own.
     "fence": Feature("locks", None, lacking=("Rust", "command")),
 }
+FEATURES |= {
+    f"{step}:{kind}": FEATURES[kind]
+    for kind in ("mutex", "permit", "pool")
+    for step in ("reserve", "repeat", "extend", "work")
+}
 
 
 class Caller(Protocol):
@@ -88,15 +97,23 @@ class Shell:
                 run(*self.command, "extend", name, f"--token={token}", "--for=2m")
                 run(*self.command, "release", name, f"--token={token}")
                 continue
-            words = {
-                "mutex": f"run {name} true",
-                "read": f"run {name} --shared true",
-                "permit": f"run {name} --permits=1/{size + 1} true",
-                "pool": f"run {name} --one-of=0-{size - 1} true",
-                "job": f"run {name} --once-for={uuid.uuid4()} true",
-                "listing": f"ls {name}/",
-            }[feature]
-            run(*self.command, *words.split())
+            step, _, kind = feature.rpartition(":")
+            share = {"permit": f"--permits=1/{size + 1}", "pool": f"--one-of=0-{size - 1}"}.get(kind, "")
+            owned = f"{name} --owner-id=survey"
+            lines = {
+                "mutex": [f"run {name} true"],
+                "read": [f"run {name} --shared true"],
+                "permit": [f"run {name} {share} true"],
+                "pool": [f"run {name} {share} true"],
+                "job": [f"run {name} --once-for={uuid.uuid4()} true"],
+                "listing": [f"ls {name}/"],
+                "reserve": [f"reserve {owned} {share} --for=10m", f"release {owned}"],
+                "repeat": [f"reserve {owned} {share} --for=10m"],
+                "extend": [f"extend {owned} --for=10m"],
+                "work": [f"run {owned} true"],
+            }[step or kind]
+            for line in lines:
+                run(*self.command, *line.split())
 
     def cpu_seconds(self) -> float:
         usage = resource.getrusage(resource.RUSAGE_CHILDREN)
@@ -116,6 +133,13 @@ def caller(programs: Path, interface: str, url: str) -> Iterator[Caller]:
     with worker.process:
         yield worker
         worker.process.communicate()
+
+
+def reserve_for(near: Caller, feature: str, name: str, size: int) -> None:
+    """Makes the reservation that a feature uses, if it needs one."""
+    step, _, kind = feature.partition(":")
+    if step in ("repeat", "extend", "work"):
+        near.call(f"repeat:{kind}", name, size, 1)
 
 
 def cpu_seconds(near: Caller, feature: str, name: str, size: int) -> float:
@@ -150,12 +174,15 @@ def survey(programs: Path, interface: str, features: list[str], url: str, delaye
                 continue
             if interface != "command":
                 for warmed in ("mutex", feature):
-                    near.call(warmed, uuid.uuid4().hex, about.small, WARM_UP_CALLS)
+                    name = uuid.uuid4().hex
+                    reserve_for(near, warmed, name, about.small)
+                    near.call(warmed, name, about.small, WARM_UP_CALLS)
             for size in (about.small, about.small * 100):
                 name = uuid.uuid4().hex
                 with caller(programs, "Python", url) as other:
                     if about.scene:
                         other.call(about.scene, name, size, 1)
+                    reserve_for(near, feature, name, size)
                     cells = measure(near, far, feature, name, size)
                 print(
                     f"| {interface} | {feature} | {size:,} {about.input} | {' | '.join(cells)} |", flush=True

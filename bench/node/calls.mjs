@@ -13,7 +13,7 @@ const names = (name, size) => numbers(size).map((nth) => `${name}/${nth}`);
 
 let database;
 async function connect() {
-  const pool = new (require("../../clients/typescript/node_modules/pg").Pool)({ connectionString: url });
+  const pool = new (require("pg").Pool)({ connectionString: url });
   await pool.query(fence.pgSchema());
   return pool;
 }
@@ -37,6 +37,20 @@ const FEATURES = {
     await fence.pg(holders, await (database ??= connect()), nothing);
   },
 };
+
+const [ownerId, RESERVED_MS] = ["survey", 600_000];
+for (const kind of ["mutex", "permit", "pool"]) {
+  const key = (size) => (kind === "pool" ? { ownerId, members: numbers(size) } : { ownerId });
+  const reserve = (name, size) =>
+    locks.reserve(name, RESERVED_MS, kind === "permit" ? { ownerId, of: size + 1 } : key(size));
+  FEATURES[`reserve:${kind}`] = async (name, size) => {
+    await reserve(name, size);
+    await locks.endReservation(name, key(size));
+  };
+  FEATURES[`repeat:${kind}`] = reserve;
+  FEATURES[`extend:${kind}`] = (name, size) => locks.extendReservation(name, key(size), RESERVED_MS);
+  FEATURES[`work:${kind}`] = (name, size) => locks.workUnder(name, key(size), nothing);
+}
 
 for await (const line of createInterface(process.stdin)) {
   const [feature, name, size, count] = line.split(" ");

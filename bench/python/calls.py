@@ -9,6 +9,8 @@ from typing import Any
 
 import leasehold_locks as lh
 
+OWNER_ID, RESERVED_SECONDS = "survey", 600
+
 
 @functools.cache
 def database(url: str) -> Any:
@@ -48,7 +50,30 @@ def call(locks: lh.Client, feature: str, name: str, size: int) -> None:
                 holders = [f"exclusive:{token}:{each}" for token, each in enumerate(names, 1)]
                 held.enter_context(lh.fence.psycopg(holders, database(sys.argv[1])))
             case _:
-                raise ValueError(f"unknown feature: {feature}")
+                step, kind = feature.split(":")
+                by_owner_id(locks, step, kind, name, size)
+
+
+def by_owner_id(locks: lh.Client, step: str, kind: str, name: str, size: int) -> None:
+    lock: lh.Mutex | lh.Semaphore | lh.Pool
+    match kind:
+        case "mutex":
+            lock = locks.mutex(name)
+        case "permit":
+            lock = locks.semaphore(name, size + 1)
+        case _:
+            lock = locks.pool(name, range(size))
+    match step:
+        case "reserve":
+            lock.reserve(RESERVED_SECONDS, owner_id=OWNER_ID)
+            lock.end_reservation(owner_id=OWNER_ID)
+        case "repeat":
+            lock.reserve(RESERVED_SECONDS, owner_id=OWNER_ID)
+        case "extend":
+            lock.extend_reservation(duration=RESERVED_SECONDS, owner_id=OWNER_ID)
+        case _:
+            with lock.work_under(owner_id=OWNER_ID):
+                pass
 
 
 def set_scene(locks: lh.Client, scene: str, name: str, size: int) -> list[object]:

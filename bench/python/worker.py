@@ -8,34 +8,57 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager
 from importlib import import_module
+from queue import SimpleQueue
 from typing import Any
 from urllib.parse import urlsplit
 
-TTL, TIMEOUT = 30, 5
+TTL, TIMEOUT, POOL_SIZE = 30, 5, 10
+TABLE = "CREATE TABLE IF NOT EXISTS held (name varchar(255) PRIMARY KEY, owner char(32), expires timestamp)"
+POSTGRES_INSERT = f"INSERT INTO held VALUES (%s, %s, now() + interval '{TTL} s') ON CONFLICT DO NOTHING"
+MYSQL_INSERT = f"INSERT IGNORE INTO held VALUES (%s, %s, now() + INTERVAL {TTL} SECOND)"
+DELETE = "DELETE FROM held WHERE name = %s AND owner = %s"
 
 # Takes the lock of a name for a block.
 Lock = Callable[[str], AbstractContextManager[object]]
 
 
-def in_table(cursor: Any, insert: str) -> Lock:
+def in_table(open_connection: Callable[[], Any], insert: str, tasks: int) -> Lock:
     """The simplest lock in SQL, which cannot wait."""
-    cursor.execute(
-        "CREATE TABLE IF NOT EXISTS held (name varchar(255) PRIMARY KEY, owner char(32), expires timestamp)"
-    )
+    pool: SimpleQueue[Any] = SimpleQueue()
+    for _ in range(min(tasks, POOL_SIZE)):
+        pool.put(open_connection().cursor())
+
+    def execute(statement: str, *row: str) -> int:
+        cursor = pool.get()
+        cursor.execute(statement, row)
+        changed: int = cursor.rowcount
+        pool.put(cursor)
+        return changed
 
     @contextmanager
     def lock(name: str) -> Iterator[None]:
         row = (name, uuid.uuid4().hex)
-        cursor.execute(insert, row)
-        if cursor.rowcount != 1:
+        if execute(insert, *row) != 1:
             sys.exit(f"{name} is taken")
         yield
-        cursor.execute("DELETE FROM held WHERE name = %s AND owner = %s", row)
+        execute(DELETE, *row)
 
+    execute(TABLE)
     return lock
 
 
-def connect(library: str, url: str) -> Lock:
+def mysql_options(url: str) -> dict[str, object]:
+    at = urlsplit(url)
+    return {
+        "host": at.hostname,
+        "port": at.port,
+        "user": at.username,
+        "database": at.path[1:],
+        "autocommit": True,
+    }
+
+
+def connect(library: str, url: str, tasks: int) -> Lock:
     match library:
         case "leasehold" | "leasehold, try":
             client = import_module("leasehold_locks").connect(url)
@@ -50,21 +73,17 @@ def connect(library: str, url: str) -> Lock:
             return lambda name: lock(client, name, expire=TTL)
         case "psycopg" | "psycopg, unprepared":
             threshold = 0 if library == "psycopg" else None
-            client = import_module("psycopg").connect(url, autocommit=True, prepare_threshold=threshold)
-            insert = f"INSERT INTO held VALUES (%s, %s, now() + interval '{TTL} s') ON CONFLICT DO NOTHING"
-            return in_table(client.cursor(), insert)
+            options = {"autocommit": True, "prepare_threshold": threshold}
+            return in_table(lambda: import_module("psycopg").connect(url, **options), POSTGRES_INSERT, tasks)
         case "PyMySQL":
-            at = urlsplit(url)
-            client = import_module("pymysql").connect(
-                host=at.hostname, port=at.port, user=at.username, database=at.path[1:], autocommit=True
+            return in_table(
+                lambda: import_module("pymysql").connect(**mysql_options(url)), MYSQL_INSERT, tasks
             )
-            insert = f"INSERT IGNORE INTO held VALUES (%s, %s, now() + INTERVAL {TTL} SECOND)"
-            return in_table(client.cursor(), insert)
     sys.exit(f"unknown library: {library}")
 
 
 def main(library: str, url: str, name: str, tasks: int) -> None:
-    lock, numbers = connect(library, url), itertools.count()
+    lock, numbers = connect(library, url, tasks), itertools.count()
 
     def hold_until(end: int, pause_millis: int = 0) -> list[int]:
         times = []

@@ -16,10 +16,13 @@ import leasehold.Client;
 import leasehold.Fence;
 import leasehold.Leasehold;
 import leasehold.Mutex;
+import leasehold.Reservable;
 
 /** The Java worker of bench/survey.py, which describes its input and output. */
 final class Calls {
   private static final Logger LOG = Logger.getLogger("leasehold");
+  private static final String OWNER_ID = "survey";
+  private static final Duration RESERVED = Duration.ofMinutes(10);
 
   private final String url;
   private final Client locks;
@@ -68,12 +71,43 @@ final class Calls {
       case "listing" -> locks.inspect(name + "/");
       case "fence" -> {
         if (fence == null) {
-          fence = Fence.jdbc(Worker.postgres(url));
+          fence = Fence.jdbc(Worker.pool(url));
           fence.createTable();
         }
         fence.run(list(size, nth -> "exclusive:" + (nth + 1) + ":" + name + "/" + nth), jdbc -> {});
       }
-      default -> throw new IllegalArgumentException("unknown feature: " + feature);
+      default -> byOwnerId(feature.split(":")[0], feature.split(":")[1], name, size);
+    }
+  }
+
+  private void byOwnerId(String step, String kind, String name, int size) throws Exception {
+    Reservable<?> lock;
+    Runnable reserve;
+    switch (kind) {
+      case "mutex" -> {
+        var mutex = locks.mutex(name);
+        lock = mutex;
+        reserve = () -> mutex.reserve(OWNER_ID, RESERVED).orElseThrow();
+      }
+      case "permit" -> {
+        var semaphore = locks.semaphore(name, size + 1);
+        lock = semaphore;
+        reserve = () -> semaphore.reserve(OWNER_ID, RESERVED).orElseThrow();
+      }
+      default -> {
+        var pool = locks.pool(name, list(size, String::valueOf));
+        lock = pool;
+        reserve = () -> pool.reserve(OWNER_ID, RESERVED).orElseThrow();
+      }
+    }
+    switch (step) {
+      case "reserve" -> {
+        reserve.run();
+        lock.endReservation(OWNER_ID);
+      }
+      case "repeat" -> reserve.run();
+      case "extend" -> lock.extendReservation(OWNER_ID, RESERVED);
+      default -> lock.workUnder(OWNER_ID).run(guard -> {});
     }
   }
 

@@ -8,9 +8,13 @@ import java.io.InputStreamReader;
 import java.net.URI;
 import java.sql.SQLException;
 import java.time.Duration;
+import java.util.Collections;
+import java.util.concurrent.Callable;
+import java.util.concurrent.Executors;
+import java.util.concurrent.atomic.AtomicLong;
 import leasehold.Leasehold;
 
-/** A Java process of bench/compare.py, which describes its input and output. It runs one task. */
+/** A Java process of bench/compare.py, which describes its input and output. Tasks are threads. */
 final class Worker {
   private interface Locks {
     AutoCloseable acquire(String name) throws Exception;
@@ -21,30 +25,50 @@ final class Worker {
   public static void main(String[] arguments) throws Exception {
     Locks locks = connect(arguments[0], arguments[1]);
     String name = arguments[2];
-    long serial = 0;
+    int tasks = Integer.parseInt(arguments[3]);
+    // Daemon threads let the process end after a failure.
+    var threads =
+        Executors.newFixedThreadPool(
+            tasks,
+            task -> {
+              var thread = new Thread(task);
+              thread.setDaemon(true);
+              return thread;
+            });
+    var serial = new AtomicLong();
     var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
     for (String line = input.readLine(); line != null; line = input.readLine()) {
       String[] words = line.split(" ");
       long end = Long.parseLong(words[0]);
       long pauseMillis = words.length > 1 ? Long.parseLong(words[1]) : 0;
+      Callable<StringBuilder> task =
+          () -> {
+            var own = new StringBuilder();
+            while (System.nanoTime() < end) {
+              AutoCloseable hold =
+                  locks.acquire(name.endsWith("/") ? name + serial.getAndIncrement() : name);
+              own.append(' ').append(System.nanoTime());
+              hold.close();
+              if (pauseMillis > 0) {
+                Thread.sleep(pauseMillis);
+              }
+            }
+            return own;
+          };
       var times = new StringBuilder("times:");
-      while (System.nanoTime() < end) {
-        AutoCloseable hold = locks.acquire(name.endsWith("/") ? name + serial++ : name);
-        times.append(' ').append(System.nanoTime());
-        hold.close();
-        if (pauseMillis > 0) {
-          Thread.sleep(pauseMillis);
-        }
+      for (var finished : threads.invokeAll(Collections.nCopies(tasks, task))) {
+        times.append(finished.get());
       }
       System.out.println(times);
     }
     System.exit(0);
   }
 
-  static HikariDataSource postgres(String url) {
+  static HikariDataSource pool(String url) {
     var at = URI.create(url);
     var pool = new HikariDataSource();
-    pool.setJdbcUrl("jdbc:postgresql://" + at.getHost() + ":" + at.getPort() + at.getPath());
+    String driver = at.getScheme().equals("postgres") ? "postgresql" : "mariadb";
+    pool.setJdbcUrl("jdbc:" + driver + "://" + at.getHost() + ":" + at.getPort() + at.getPath());
     pool.setUsername(at.getUserInfo());
     return pool;
   }
@@ -63,7 +87,7 @@ final class Worker {
           return lock::unlock;
         };
       case "ShedLock's JdbcLockProvider", "ShedLock's JdbcTemplateLockProvider":
-        var pool = postgres(url);
+        var pool = pool(url);
         try (var connection = pool.getConnection()) {
           connection.createStatement().execute(Peers.SHEDLOCK_TABLE);
         }
