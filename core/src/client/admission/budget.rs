@@ -1,8 +1,8 @@
 //! The budget: two adaptive limits on the number of claims that a client has in flight. The `free` limit applies to joins of
 //! locks that may be free, and the `taken` limit to joins of locks that were found taken.
 //!
-//! The limits depend only on whether answers are too slow for the client's callers and leases, whatever the cause. The policy
-//! is [`Budget::record_join`] and the two functions after it. Its factors come from the simulator and the benchmarks, and are
+//! The limits depend on whether answers are too slow for the client's callers and leases. The policy is
+//! [`Budget::record_join`] and the three functions after it. Its factors come from the simulator and the benchmarks, and are
 //! not known to be optimal.
 
 use std::time::Duration;
@@ -22,6 +22,8 @@ pub(super) const STALL_MAX: Duration = Duration::from_millis(100);
 pub(super) const RECENT: Duration = Duration::from_secs(1);
 /// Under overload a limit can become *strict*, which means that the latency that it allows is divided by this.
 const STRICT_DIVISOR: u32 = 7;
+/// Even an idle engine can take this many round trips to answer: two for a request that just misses a batch, and some jitter.
+const IDLE_ROUND_TRIPS: f64 = 2.5;
 
 #[derive(Debug, Default)]
 pub(crate) struct Budget {
@@ -36,6 +38,8 @@ pub(crate) struct Budget {
     strained_until: Moment,
     /// The moving average of the joins' latency.
     pub(super) latency: Duration,
+    /// The part of that latency that sending less would not shorten. See [`Self::record_round_trip`].
+    round_trip: Option<Duration>,
     /// Roughly the number of claims that were answered in the second before `last_answer`.
     rate: f64,
     pub(crate) last_answer: Moment,
@@ -94,7 +98,11 @@ impl Budget {
     /// Nor does an isolated slow answer, such as one from a single slow shard.
     pub(super) fn record_join(&mut self, may_be_free: bool, sent: Sent, latency: Duration, now: Moment) {
         self.latency = (7 * self.latency + latency) / 8;
-        let [mut free, mut taken, tolerated] = self.allowed_delays(now);
+        if may_be_free {
+            self.record_round_trip(sent, latency);
+        }
+        let round_trip = self.round_trip.unwrap_or_default();
+        let [mut free, mut taken, tolerated] = self.allowed_delays(round_trip, now);
         if latency > taken {
             self.record_strain(now);
         }
@@ -104,21 +112,36 @@ impl Budget {
         if now < self.strained_until && (self.missed.is_high() || self.misjudged.is_high()) {
             (free, taken) = (if self.misjudged.is_high() { strict(free) } else { free }, strict(taken));
         }
-        self.taken.adjust(sent, latency, taken, self.rate);
+        self.taken.adjust(sent, latency, taken, Duration::ZERO, self.rate);
         let tolerated = if self.misjudged.is_high() { free } else { tolerated };
         if may_be_free && (latency <= free || self.latency > tolerated) {
-            self.free.adjust(sent, latency, free, self.rate);
+            // Counting at most half of the latency as fixed bounds the overshoot if the estimate is too high.
+            self.free.adjust(sent, latency, free, round_trip.min(latency / 2), self.rate);
         }
+    }
+
+    /// Estimates the round trip as the shortest latency. The estimate rises slowly, so that it follows a link that has become
+    /// slower. It may then include a queue, as it does if the client started during an overload. Answers that narrowly miss the
+    /// timeout are the sign of that, so they lower it. Much later answers come from a stall.
+    fn record_round_trip(&mut self, sent: Sent, latency: Duration) {
+        let change_per_round_trip = match latency.div_duration_f64(self.free.timeout) {
+            0.0..1.0 => 0.01,
+            1.0..1.5 => -0.2,
+            _ => 0.0,
+        };
+        let factor = 1.0 + change_per_round_trip * sent.claims as f64 / sent.in_flight.max(1) as f64;
+        self.round_trip = Some(self.round_trip.map_or(latency, |old| old.mul_f64(factor).min(latency)));
     }
 
     /// Returns three delays. The first two are how long an answer may take under the `free` and the `taken` limit, unless
     /// the limit is strict. While the average latency is at most the third, a slow answer only stops the `free` limit from
     /// growing, and does not lower it.
-    fn allowed_delays(&self, now: Moment) -> [Duration; 3] {
+    fn allowed_delays(&self, round_trip: Duration, now: Moment) -> [Duration; 3] {
         let ttl = if now < self.lease.1 { self.lease.0 } else { WAITING_TTL_MAX };
         // If many calls time out, allow only two thirds of the timeout, because callers also spend part of it being held
-        // back.
+        // back. But allow what an idle engine needs, or the limit would keep falling, and cause those timeouts itself.
         let timeout = self.free.timeout * if self.missed.is_high() { 2 } else { 3 } / 3;
+        let timeout = round_trip.mul_f64(IDLE_ROUND_TRIPS).clamp(timeout, self.free.timeout);
         let free = timeout.min(ttl / 4);
         [free, self.taken.timeout.min(free) * 2 / 3, timeout.min(ttl * 2 / 5)]
     }
@@ -126,15 +149,17 @@ impl Budget {
 
 impl Limit {
     /// Moves the limit towards the number of claims that would be answered within `allowed`. After a slower answer, the limit
-    /// falls to that number at once. Otherwise it rises by at most two for each answered claim.
-    fn adjust(&mut self, sent: Sent, latency: Duration, allowed: Duration, rate: f64) {
-        let fitting = (sent.in_flight as f64 * allowed.div_duration_f64(latency)) as usize;
+    /// falls to that number at once. Otherwise it rises by at most two for each answered claim, on the assumption that
+    /// the `fixed` part of the latency does not grow with the load.
+    fn adjust(&mut self, sent: Sent, latency: Duration, allowed: Duration, fixed: Duration, rate: f64) {
+        let fitting =
+            |fixed| (sent.in_flight as f64 * (allowed - fixed).div_duration_f64(latency - fixed)) as usize;
         // Do not grow beyond what the current load would need if the link suddenly became as slow as is allowed.
         let needed = BUDGET_INITIAL.max(3 * sent.in_flight).max((rate * allowed.as_secs_f64()) as usize);
         self.size = if latency > allowed {
-            self.size.min(fitting).max(self.floor)
+            self.size.min(fitting(Duration::ZERO)).max(self.floor)
         } else {
-            self.size.max((self.size + 2 * sent.claims).min(fitting).min(needed))
+            self.size.max((self.size + 2 * sent.claims).min(fitting(fixed)).min(needed))
         };
     }
 

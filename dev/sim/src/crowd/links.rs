@@ -258,39 +258,3 @@ fn the_budget_recovers_on_a_link_that_stays_slow() {
         assert!(share >= 0.99, "{share} at {ms} ms");
     }
 }
-
-/// The share of the calls that 200 busy callers get, from five seconds after a stall of one.
-fn share_after_a_stall(link: Link, timeout: Duration, min_in_flight: usize) -> f64 {
-    let (mut stage, results) = (Stage::new(0, IDLE, 16), Results::new());
-    stage.server.set_min_in_flight(min_in_flight);
-    let client = stage.client();
-    for caller in 0..200 {
-        let (client, results, mut dice) = (client.clone(), results.clone(), Dice::new(caller, 0));
-        stage.spawn(async move {
-            loop {
-                let name = dice.below(u64::MAX).to_string();
-                let guard = client.mutex(&name).unwrap().lock_within(timeout).await.if_free().ok().flatten();
-                results.push(guard.as_ref().map(|_| Duration::ZERO));
-                if let Some(guard) = guard {
-                    drop(guard.release().await);
-                }
-                client.clock().sleep_until(client.clock().now() + dice.span(MS, 200 * MS)).await;
-            }
-        });
-    }
-    link.run_for(&stage, 2 * SECOND);
-    stage.server.stall(SECOND);
-    stage.run_for(6 * SECOND);
-    results.take();
-    stage.run_for(10 * SECOND);
-    summary(&results).0
-}
-
-/// The second case is a documented limit, whose remedy is the third. ADR 27 says why the client does not recover by itself.
-#[test]
-fn after_a_stall_answers_that_need_most_of_the_timeout_need_a_floor() {
-    for (ms, min_in_flight, recovers) in sample([(300, 0, true), (400, 0, false), (400, 400, true)], 1) {
-        let share = share_after_a_stall(Link::Delay(ms), 500 * MS, min_in_flight);
-        assert_eq!(share >= 0.99, recovers, "{share} at {ms} ms with a floor of {min_in_flight}");
-    }
-}

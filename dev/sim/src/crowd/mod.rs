@@ -4,6 +4,8 @@
 //! is overloaded. No call may fail, no lock may be lost, the rate must be back within two TTLs, and every task must be served.
 
 #[cfg(test)]
+mod batches;
+#[cfg(test)]
 mod links;
 #[cfg(test)]
 mod overload;
@@ -15,6 +17,8 @@ mod sets;
 #[cfg(test)]
 mod shop;
 mod stage;
+#[cfg(test)]
+mod stalls;
 #[cfg(test)]
 mod sweep;
 #[cfg(test)]
