@@ -15,7 +15,7 @@ use crate::exit::{End, Failure, LOST, USAGE};
 use crate::metrics::leader;
 use crate::outage::Outages;
 use crate::output::{note, printable, span, warning};
-use crate::run::{Plan, Session, Times, failed};
+use crate::run::{Plan, Session, Times, command_problem, failed};
 use crate::signals::{Either, STOPS, Signals};
 
 pub(crate) use args::ElectArgs;
@@ -44,7 +44,7 @@ pub(crate) fn elect(source: Source, args: &ElectArgs) -> Result<End, Failure> {
     crate::metrics::register_election(&source, &Name::new(&args.name)?);
     let mut plan = Plan::new(source, &args.name, times, &args.command)?;
     plan.survives_reload = args.survive_reload;
-    if let Some(problem) = plan.command_problem() {
+    if let Some(problem) = command_problem(&plan.command) {
         warning(problem);
     }
     Session::with(plan, async |session| match start(session, args) {
@@ -122,10 +122,10 @@ async fn elected(campaign: &Campaign, name: &str, outages: &mut Outages) -> Resu
 /// While this process waits to lead, warns if the command's program can no longer be found or executed, as after a failed
 /// deployment. Otherwise that would show only at the failover.
 async fn watch_command(session: &Session) -> Infallible {
-    let (clock, mut known) = (session.client.clock(), session.plan.command_problem());
+    let (clock, mut known) = (session.client.clock(), command_problem(&session.plan.command));
     loop {
         clock.sleep_until(clock.now() + LOOKUP_INTERVAL).await;
-        let problem = session.plan.command_problem();
+        let problem = command_problem(&session.plan.command);
         if let Some(problem) = problem.as_ref().filter(|_| problem != known) {
             warning(problem);
         }

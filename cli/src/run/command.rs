@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::{Args, ValueHint};
 
 // This is not a doc comment, because clap would use a doc comment as the description of the subcommand.
-#[derive(Debug, Default, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub(crate) struct CommandArgs {
     /// Declare that CMD sends its fencing token, LEASEHOLD_TOKEN, to a storage that rejects outdated tokens
     ///

@@ -19,9 +19,10 @@ use nix::sys::signal::Signal;
 use rustix::process::Pid;
 use tokio::net::unix::pipe::{Receiver, Sender};
 
+use super::job_args::JobPlan;
 use super::launch::{Launch, Launched, NoWait};
 use super::loss::Protection;
-use super::plan::{JobPlan, Plan};
+use super::plan::Plan;
 use super::session::Session;
 use super::timing::Timing;
 use super::{loss, program, under};
@@ -98,7 +99,7 @@ impl<'a> Guarded<'a> {
         let next_run = plan.job.as_ref().and_then(JobPlan::next_run);
         let next_run =
             next_run.map(|time| client.clock().now() + time.duration_since(now()).unwrap_or_default());
-        let (words, leftovers) = (&plan.command, plan.leftovers);
+        let (words, leftovers) = (&plan.command.words(), plan.leftovers);
         let has_parts = session.under.get().is_some_and(|under| under.outer.get().is_none());
         let launch = Launch { words, deadline: told, grace, margin, group, leftovers, has_parts, next_run };
         let Launched { guardian, news, news_end, reports } = launch.spawn(plan, lease, |guardian| {
@@ -155,7 +156,8 @@ impl<'a> Guarded<'a> {
         }
         let when = match outcome {
             Outcome::NotStarted(errno) => {
-                return Err(program::not_started(&self.plan.command, &io::Error::from_raw_os_error(errno)));
+                let error = io::Error::from_raw_os_error(errno);
+                return Err(program::not_started(&self.plan.command.words(), &error));
             }
             Outcome::TooLate => "before the command was started",
             Outcome::Ended(_) if self.stopped => "and the command was stopped",
@@ -255,7 +257,7 @@ impl<'a> Guarded<'a> {
 
     fn lose(&mut self) {
         self.lost = true;
-        self.tell(if self.plan.kill_on_loss { News::Kill } else { News::Lost });
+        self.tell(if self.plan.command.kill_on_loss { News::Kill } else { News::Lost });
     }
 
     /// Reads and handles the guardian's reports.
@@ -305,7 +307,7 @@ impl<'a> Guarded<'a> {
         self.stopped = true;
         self.stop_cause = self.lease.renewal_error().map(|error| error.report());
         let why = if self.at_most_is_over() {
-            format!("`--at-most` of {} is about to expire", span(self.plan.at_most.unwrap_or_default()))
+            format!("`--at-most` of {} is about to expire", span(self.plan.times.at_most.unwrap_or_default()))
         } else if self.lost {
             format!("`{}` was lost", self.plan.name)
         } else {
@@ -323,7 +325,7 @@ impl<'a> Guarded<'a> {
     /// Whether the lock cannot be renewed any further because it has reached its `--at-most` limit.
     fn at_most_is_over(&self) -> bool {
         let end = |most| self.began + most;
-        self.plan.at_most.is_some_and(|most| self.told + MARGIN >= end(most))
+        self.plan.times.at_most.is_some_and(|most| self.told + MARGIN >= end(most))
     }
 
     /// Whether the lease is valid and the command's grace period was not yet due to start. `TAKE_OVER` is added as slack,

@@ -125,7 +125,7 @@ macro_rules! on_terms {
         if let Some(least) = $plan.at_least {
             lock = lock.at_least(least);
         }
-        if let Some(most) = $plan.at_most {
+        if let Some(most) = $plan.times.at_most {
             lock = lock.at_most(most);
         }
         if let Some(payload) = &$plan.payload {

@@ -11,7 +11,7 @@ use leasehold_core::mark::Mark;
 use nix::sys::signal::Signal;
 
 use super::hold::{self, Hold};
-use super::plan::JobPlan;
+use super::job_args::JobPlan;
 use super::session::Session;
 use super::{nested, program, refused};
 use crate::exit::{End, Failure, INTERNAL, LOST, UNAVAILABLE};
@@ -55,7 +55,7 @@ pub(super) async fn run(session: &Session, plan: &JobPlan) -> Result<End, Failur
         None => tokio::join!(hold::execute(session, lease, began), call.warn()).0,
     };
     let was_cut_short = end.as_ref().is_err_and(|failure| failure.marks.has(Mark::TimeLimit));
-    let limit = if was_cut_short { session.plan.at_most } else { lease.reached_limit() };
+    let limit = if was_cut_short { session.plan.times.at_most } else { lease.reached_limit() };
     let stop = call.record_end(started.time_limit(limit), &end).await;
     // For a key, exit code 0 promises that the work is done.
     let end =
@@ -171,7 +171,7 @@ impl<'a> Call<'a> {
     async fn begin(&self, lease: &Lease) -> Result<Begin, Failure> {
         let args = &self.plan.args;
         if (args.at_most_once || args.attempts.is_some())
-            && let Err(not_started) = program::check(&self.session.plan.command)
+            && let Err(not_started) = program::check(&self.session.plan.command.words())
         {
             return self.attempt.settled_by().await.ok().flatten().map(Begin::Skipped).ok_or(not_started);
         }

@@ -1,10 +1,13 @@
-//! The options that make `leasehold run` a job.
+//! The options that make `leasehold run` a job, and their validation.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use leasehold::job::{ATTEMPTS_MAX, KEY_BYTES_MAX, PERIOD_MAX, PERIOD_MIN};
+use leasehold::job::{ATTEMPTS_MAX, Calendar, KEY_BYTES_MAX, PERIOD_MAX, PERIOD_MIN};
 
+use super::plan::Mode;
 use crate::duration::parse_long_duration;
+use crate::exit::{Failure, USAGE};
+use crate::verbose;
 
 const HEADING: &str = "Scheduled jobs";
 
@@ -84,6 +87,78 @@ pub(crate) struct JobArgs {
     /// Record the run for `leasehold history`; --schedule, --once-per and --once-for imply this
     #[arg(long, help_heading = HEADING)]
     pub(crate) record: bool,
+}
+
+/// The valid job options of a run.
+pub(super) struct JobPlan {
+    pub(super) args: JobArgs,
+    pub(super) calendar: Option<Calendar>,
+    /// When the process started, which decides its occurrence.
+    pub(super) called: SystemTime,
+}
+
+impl JobPlan {
+    /// The time of `--schedule` that this call is for.
+    pub(super) fn scheduled(&self) -> Option<SystemTime> {
+        self.calendar.as_ref()?.occurrence(self.called)
+    }
+
+    /// When the occurrence after that of this call is due, if the job has a schedule or a period.
+    pub(super) fn next_run(&self) -> Option<SystemTime> {
+        match &self.calendar {
+            Some(calendar) => calendar.next_after(self.scheduled()?),
+            None => Some(self.called + self.args.once_per?),
+        }
+    }
+
+    /// Returns `None` if the run is not a job.
+    pub(super) fn check(mut args: JobArgs, mode: Mode, called: SystemTime) -> Result<Option<Self>, Failure> {
+        let calendar =
+            args.schedule.as_ref().map(|cron| Calendar::new(cron, args.timezone.as_deref())).transpose()?;
+        let has_period_or_key = args.once_per.is_some() || args.once_for.is_some();
+        let is_scheduled = calendar.is_some() || has_period_or_key;
+        let problem = match mode {
+            _ if calendar.is_some() && has_period_or_key => {
+                "`--schedule` replaces `--once-per` and `--once-for`; keep one of them"
+            }
+            _ if args.attempts.is_some() && !is_scheduled => {
+                "`--attempts` needs an occurrence; add `--schedule CRON`, `--once-per PERIOD` or `--once-for KEY`"
+            }
+            _ if args.once_per.is_some() && args.once_for.is_some() => {
+                "`--once-per` and `--once-for` exclude each other; keep one, or put the date into the key"
+            }
+            _ if args.at_most_once && !is_scheduled => {
+                "`--at-most-once` needs an occurrence; add `--once-per PERIOD`, `--once-for KEY` or `--schedule CRON`"
+            }
+            _ if args.finishes_on_stop && !is_scheduled && !args.record => {
+                "`--finishes-on-stop` needs a job; add `--schedule CRON`, `--once-per PERIOD`, `--once-for KEY` or `--record`"
+            }
+            _ if !is_scheduled && !args.record => return Ok(None),
+            Mode::Shared => "a job needs an exclusive lock; remove `--shared`",
+            Mode::Permits(permits) if permits.wanted < permits.of => {
+                "a job needs an exclusive lock; remove `--permits`, or take all of them"
+            }
+            _ => {
+                verbose::info(format_args!(
+                    "the job was called at {}",
+                    humantime::format_rfc3339_millis(called)
+                ));
+                args.finishes_on_stop |= all_finish_on_stop()?;
+                return Ok(Some(Self { args, calendar, called }));
+            }
+        };
+        Err(Failure::new(USAGE, problem))
+    }
+}
+
+/// Whether `LEASEHOLD_FINISHES_ON_STOP` turns on `--finishes-on-stop`. It is called only for jobs, because that flag is an
+/// error for other runs.
+fn all_finish_on_stop() -> Result<bool, Failure> {
+    match std::env::var_os("LEASEHOLD_FINISHES_ON_STOP").unwrap_or_default().to_ascii_lowercase().to_str() {
+        Some("1" | "true") => Ok(true),
+        Some("0" | "false" | "") => Ok(false),
+        _ => Err(Failure::new(USAGE, "LEASEHOLD_FINISHES_ON_STOP must be `1`, `true`, `0` or `false`")),
+    }
 }
 
 fn parse_period(text: &str) -> Result<Duration, String> {

@@ -11,7 +11,8 @@ use leasehold::{Lease, Moment};
 use tokio::net::unix::pipe::{Receiver, Sender};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::plan::{JobPlan, Plan};
+use super::job_args::JobPlan;
+use super::plan::Plan;
 use crate::exit::Failure;
 use crate::guardian::{Ending, Incoming, LeftOpen, Leftovers, Report};
 use crate::history::timestamp;
@@ -67,10 +68,10 @@ impl Launch<'_> {
         if let Some(time) = plan.job.as_ref().and_then(JobPlan::scheduled) {
             guardian.env("LEASEHOLD_SCHEDULED_TIME", timestamp(time));
         }
-        if plan.export_engine {
-            plan.engine.export(&mut guardian);
-        } else {
+        if plan.command.no_engine_env {
             plan.engine.withhold(&mut guardian);
+        } else {
+            plan.engine.export(&mut guardian);
         }
         // Install a handler for SIGCHLD. If this process inherited an ignored SIGCHLD, the guardian would inherit that too, and
         // miss the command's exit. A handler, in contrast, is reset to the default action by `exec`.

@@ -1,9 +1,9 @@
 //! `leasehold run`: a command under a lock.
 //!
-//! [`args`] declares the arguments, [`command`], [`plan`] and [`timing`] validate them, and [`session`] connects. [`hold`] acquires and releases the
-//! lock, while [`waiting`] reports progress and [`refused`] explains a failure. [`guarded`] runs the command under the guardian
-//! that [`launch`] starts; [`program`] explains a failed start, and [`loss`] a lost lock. [`job`] adds the steps of a job,
-//! [`pool`] reads a list of members, and [`nested`] ends a run that would wait for its own ancestor.
+//! [`args`] declares the arguments, [`command`], [`job_args`], [`plan`] and [`timing`] validate them, and [`session`] connects.
+//! [`hold`] acquires and releases the lock, while [`waiting`] reports progress and [`refused`] explains a failure.
+//! [`guarded`] runs the command under the guardian that [`launch`] starts; [`program`] explains a failed start, and [`loss`] a lost lock.
+//! [`job`] adds the steps of a job, [`pool`] reads a list of members, and [`nested`] ends a run that would wait for its own ancestor.
 //! [`mod@reserve`] takes the same steps without a command, and [`under`] works under such a reservation.
 
 mod args;
@@ -37,10 +37,12 @@ pub(crate) use args::RunArgs;
 pub(crate) use command::CommandArgs;
 pub(crate) use launch::Launch;
 pub(crate) use nested::worker_above;
-pub(crate) use plan::{Plan, REACH, Times};
+pub(crate) use plan::{Plan, REACH};
+pub(crate) use program::command_problem;
 pub(crate) use refused::failed;
 pub(crate) use reserve::{ReserveArgs, reserve};
 pub(crate) use session::Session;
+pub(crate) use timing::Times;
 #[cfg(test)]
 pub(crate) use timing::Timing;
 

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use nix::errno::Errno;
 use nix::unistd::{AccessFlags, access};
 
+use super::command::CommandArgs;
 use crate::engine::url::{abbreviated, is_engine_url};
 use crate::exit::{Failure, NOT_EXECUTABLE, NOT_FOUND};
 use crate::output::printable;
@@ -22,7 +23,7 @@ const SHEBANG_BYTES: usize = 256;
 pub(super) fn not_started(command: &[OsString], error: &io::Error) -> Failure {
     let program = command.first().map(OsString::as_os_str).unwrap_or_default();
     let text = program.to_string_lossy();
-    let name = if is_engine_url(&text) { abbreviated(&text).into() } else { printable(&text) };
+    let name = shown(&text);
     let problem = match error.kind() {
         io::ErrorKind::NotFound if command.len() == 1 && text.contains([' ', ';', '|', '&']) => {
             "; to run a shell command, use `-c STRING` or `sh -c STRING`"
@@ -53,6 +54,20 @@ pub(super) fn check(command: &[OsString]) -> Result<(), Failure> {
         }
     }
     Err(not_started(command, &error.into()))
+}
+
+/// If the command's program is missing or not executable now, returns a message that says so. That is no reason to stop
+/// waiting for the lock, because its current holder may still install the program.
+pub(crate) fn command_problem(command: &CommandArgs) -> Option<String> {
+    let program = command.words().into_iter().next().filter(|program| which::which(program).is_err())?;
+    let exists = has_directory(&program) && std::fs::exists(&program).unwrap_or(true);
+    let problem = if exists { "is not executable" } else { "was not found" };
+    let name = shown(&program.to_string_lossy());
+    Some(format!("`{name}` {problem}; it will be looked up again once the lock is acquired"))
+}
+
+fn shown(program: &str) -> String {
+    if is_engine_url(program) { abbreviated(program) } else { printable(program).into() }
 }
 
 fn has_directory(program: &OsStr) -> bool {

@@ -8,9 +8,10 @@ use leasehold_core::UndeliveredReservation;
 
 use super::args::Permits;
 use super::command::CommandArgs;
-use super::plan::{Mode, Plan, Times};
+use super::plan::{Mode, Plan};
 use super::pool::{self, Members};
 use super::session::Session;
+use super::timing::Times;
 use super::{hold, nested, refused};
 use crate::engine::Source;
 use crate::exit::{BUSY, CANNOT_CREATE, End, Failure, USAGE};

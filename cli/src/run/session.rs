@@ -63,7 +63,7 @@ impl Session {
                 Either::Interrupted(signal) => return Ok(End::Signal(signal)),
             };
             let wait = plan.wait.saturating_sub(spent);
-            plan.adopt_service_ttl(&client, &info)?;
+            adopt_service_ttl(&mut plan, &client, &info)?;
             let (ran, running, under) = Default::default();
             let session = Self { plan, client, info, signals, wait, ran, running, under };
             let end = work(&session).await;
@@ -129,4 +129,16 @@ impl Session {
         }
         end
     }
+}
+
+/// If the engine is a lock service and `--ttl` was not given, adopts the service's default TTL: that of the name's route,
+/// capped at the limit of the bearer token. `info` describes the engine of the plan's lock.
+fn adopt_service_ttl(plan: &mut Plan, client: &Client, info: &EngineInfo) -> Result<(), Failure> {
+    if plan.times.ttl.is_none() && info.is_service {
+        let route = client.engine().router().map(|router| router.route(&plan.locks()[0])).transpose()?;
+        let (default, max) = route.map_or((None, None), |route| (route.ttl, route.max_ttl));
+        let ttl = default.unwrap_or(plan.timing.ttl).min(max.unwrap_or(Duration::MAX)).min(info.ttl_max);
+        plan.timing = plan.times.with_default(ttl, "the lock service")?;
+    }
+    Ok(())
 }

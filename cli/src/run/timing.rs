@@ -1,9 +1,11 @@
-//! Fits the time that stopping a command takes into the TTL and into `--at-most`.
+//! Chooses the TTL, and fits the time that stopping a command takes into it and into `--at-most`.
 
 use std::time::Duration;
 
-use leasehold::TTL_DEFAULT;
+use leasehold::{Name, TTL_DEFAULT};
 
+use crate::engine::Source;
+use crate::exit::{Failure, USAGE};
 use crate::guardian::MARGIN;
 use crate::output::span;
 
@@ -14,6 +16,36 @@ const GRACE: Duration = Duration::from_secs(5);
 const RESERVE: Duration = MARGIN.saturating_mul(4);
 /// The shortest TTL and `--at-most`. Below it, the margin would be too short to kill a process tree.
 const LIMIT_MIN: Duration = Duration::from_secs(1);
+
+/// The options `--ttl`, `--at-most` and `--grace`.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Times {
+    pub(crate) ttl: Option<Duration>,
+    pub(crate) at_most: Option<Duration>,
+    pub(crate) grace: Option<Duration>,
+}
+
+impl Times {
+    /// The timing for this name. Without `--ttl`, its route in a configuration sets the TTL.
+    pub(super) fn on_route(self, engine: &Source, name: &Name) -> Result<Timing, Failure> {
+        if self.ttl.is_none()
+            && let Some(config) = engine.config()?
+        {
+            let ttl = config.routes[config.locate(name)?.route].default_ttl();
+            if ttl != TTL_DEFAULT {
+                return self.with_default(ttl, &format!("the route of `{name}`"));
+            }
+        }
+        Timing::new(self.ttl, self.at_most, self.grace).map_err(|why| Failure::new(USAGE, why))
+    }
+
+    /// The timing for a default TTL, which `origin` has set.
+    pub(super) fn with_default(self, ttl: Duration, origin: &str) -> Result<Timing, Failure> {
+        Timing::new(Some(ttl), self.at_most, self.grace).map_err(|why| {
+            Failure::new(USAGE, format!("{why}\n  tip: {origin} sets the default TTL to {}", span(ttl)))
+        })
+    }
+}
 
 /// When a command is stopped, counted back from the lease's deadline.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

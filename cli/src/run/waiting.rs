@@ -10,6 +10,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use leasehold::ClaimId;
 use leasehold_core::engine::describe_holders;
 
+use super::program::command_problem;
 use super::session::Session;
 use crate::output::{harmless, is_quiet, note, span_rounded_up};
 use crate::verbose;
@@ -30,7 +31,7 @@ pub(super) async fn tell(session: &Session) -> Infallible {
     }
     let clock = client.clock();
     clock.sleep_until(clock.now() + SILENT).await;
-    if let Some(problem) = plan.command_problem() {
+    if let Some(problem) = command_problem(&plan.command) {
         note(problem);
     }
     // Show no spinner with `--verbose`, because the log and the spinner would overwrite each other.
