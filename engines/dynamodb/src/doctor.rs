@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::config::Config;
 use crate::connection::Http;
-use crate::schema::{self, Description, Replication};
+use crate::setup::{self, Description, Replication};
 use crate::wire::{FORGET, Table};
 
 /// The capacity, in units a second, below which the examination warns. Five waiting processes read this much at the default
@@ -68,7 +68,7 @@ fn replication(replication: &Replication) -> Finding {
 /// Runs all checks, for `leasehold doctor`.
 pub(crate) async fn all(http: &Http, config: &Config, table: &Table) -> Result<Vec<Finding>> {
     let before = http.env.clock.wall_micros();
-    let description = schema::check_or_probe(http, config).await?;
+    let description = setup::check_or_probe(http, config).await?;
     let mut findings = at_open(http, config, &description);
     let clock = http.client.clock_finding(before, "takeovers by a try, `forget` and tokens");
     findings.extend([clock, capacity(&description)]);

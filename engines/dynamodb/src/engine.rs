@@ -15,10 +15,10 @@ use leasehold_core::{Env, Result};
 use crate::config::Config;
 use crate::connection::Http;
 use crate::jobs::Jobs;
-use crate::schema::{Description, Replication};
+use crate::setup::{Description, Replication};
 use crate::store::TableStore;
 use crate::wire::Table;
-use crate::{doctor, schema};
+use crate::{doctor, setup};
 
 /// The longest TTL: no lock stays held for longer than this without a renewal.
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
@@ -79,7 +79,7 @@ impl DynamoDb {
     /// If the future is dropped, no connection stays open.
     pub async fn open(config: Config, env: Env) -> Result<Self> {
         let http = Http::new(&config, env.clone())?;
-        let table = schema::check_or_probe(&http, &config).await?;
+        let table = setup::check_or_probe(&http, &config).await?;
         if matches!(table.replication, Replication::Eventual) {
             config.require_region(http.client.endpoint())?;
         }
@@ -134,7 +134,7 @@ mod tests {
             ),
             (json!({ "Replicas": others, "MultiRegionConsistency": "STRONG" }), Durability::Consensus),
         ] {
-            let info = info_of(&schema::replication(&table));
+            let info = info_of(&setup::replication(&table));
             assert_eq!(info.durability, durability, "{table}");
         }
         let denied =

@@ -8,12 +8,12 @@ mod engine;
 mod error;
 mod item;
 mod jobs;
-mod schema;
 mod setting;
+mod setup;
 mod size;
 mod store;
 mod wire;
 
 pub use config::{Config, Layout};
 pub use engine::{DynamoDb, info};
-pub use schema::{create, schema};
+pub use setup::{create, schema};

@@ -31,16 +31,11 @@ use crate::connection::endpoint::Endpoint;
 use crate::connection::guarantees;
 use crate::connection::pool::{Pool, Role};
 use crate::queue::batch;
-use crate::queue::state::Inner;
+use crate::queue::state::{BATCH_MAX, Inner};
 use crate::records::jobs::Jobs;
 use crate::records::setting;
 use crate::session::FastPath;
 use crate::{doctor, listing};
-
-/// The maximum number of claims in one request, and roughly the maximum in one transaction. It is this low because a
-/// contended claim costs the server a millisecond of CPU, and a batch must be answered within a waiter's TTL even on a busy
-/// machine.
-pub(crate) const BATCH_MAX: usize = 256;
 
 static INFO: LazyLock<EngineInfo> = LazyLock::new(|| {
     let mut info = EngineInfo::least("mysql");

@@ -101,7 +101,7 @@ pub(crate) async fn check(bucket: &Bucket) -> Result<Checked> {
     let (form, conditions) = match probe(bucket, "connect").await {
         Err(error) if error.has_mark(Mark::Forbidden) => {
             let message = "the credentials may not write, so they can list locks but not acquire them";
-            (None, Finding::new("rights", Severity::Warning, message, Action::Put.grant(bucket)))
+            (None, Finding::new("rights", Severity::Warning, message, Action::Put.grant(bucket.target())))
         }
         probed => {
             (Some(probed?), Finding::fine("conditions", "the store refuses writes whose condition is false"))

@@ -17,7 +17,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::config::Config;
-use crate::error::{self, Action, Call};
+use crate::error::{self, Action, Call, Target};
 
 /// The characters that AWS's signature requires to be percent-encoded, in a query and in a path.
 const QUERY: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
@@ -106,6 +106,10 @@ impl Bucket {
         })
     }
 
+    pub(crate) fn target(&self) -> Target<'_> {
+        Target { name: &self.name, prefix: &self.prefix, region: &self.client.endpoint().region }
+    }
+
     /// The `s3://` URL of a path, for messages.
     pub(crate) fn show(&self, path: &str) -> String {
         format!("s3://{}/{}{path}", self.name, self.prefix)
@@ -117,7 +121,7 @@ impl Bucket {
 
     /// Reads an object, if it exists.
     pub(crate) async fn get(&self, operation: &'static str, path: &str) -> Result<Option<Object>> {
-        let call = Call { bucket: self, operation, action: Action::Get };
+        let call = Call { bucket: self.target(), operation, action: Action::Get };
         let decode = |response: &Response| match response.head.status {
             StatusCode::NOT_FOUND if error::code(response) == "NoSuchKey" => Ok(None),
             _ => object(call, response).map(Some),
@@ -136,7 +140,7 @@ impl Bucket {
         version: Option<&ETag>,
         text: String,
     ) -> Result<Option<Object>> {
-        let call = Call { bucket: self, operation, action: Action::Put };
+        let call = Call { bucket: self.target(), operation, action: Action::Put };
         let decode = |response: &Response| match response.head.status {
             // A 409 means that another write was in flight.
             StatusCode::PRECONDITION_FAILED | StatusCode::CONFLICT => Ok(None),
@@ -191,7 +195,7 @@ impl Bucket {
         action: Action,
         query: &str,
     ) -> Result<T> {
-        let call = Call { bucket: self, operation, action };
+        let call = Call { bucket: self.target(), operation, action };
         let decode = |response: &Response| {
             let parsed =
                 (response.head.status == StatusCode::OK).then(|| quick_xml::de::from_reader(&*response.body));

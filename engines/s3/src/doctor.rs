@@ -47,7 +47,7 @@ pub(crate) async fn all(bucket: &Bucket) -> Result<Vec<Finding>> {
     let written = match rewrite_probes(bucket).await {
         Err(error) if error.has_mark(Mark::Forbidden) => {
             let message = "cannot check versioning and the lifecycle rules without writing to each folder";
-            vec![Finding::new("eviction", Severity::Unknown, message, Action::Put.grant(bucket))]
+            vec![Finding::new("eviction", Severity::Unknown, message, Action::Put.grant(bucket.target()))]
         }
         written => written?,
     };
@@ -135,7 +135,7 @@ async fn versioning(bucket: &Bucket, headers: &HeaderMap) -> Finding {
             "versioning",
             Severity::Unknown,
             format!("{found}, and the credentials may not check whether a lifecycle rule expires them"),
-            Action::GetLifecycle.grant(bucket),
+            Action::GetLifecycle.grant(bucket.target()),
         ),
         // A bucket without rules responds with an error.
         _ => Finding::new(
@@ -154,7 +154,7 @@ async fn listing(bucket: &Bucket) -> Result<Finding> {
             "rights",
             Severity::Warning,
             "the credentials may not list the bucket, so `ls` fails, and on AWS so does the first use of each lock",
-            Action::List.grant(bucket),
+            Action::List.grant(bucket.target()),
         )),
         Err(error) => Err(error),
     }

@@ -10,8 +10,6 @@ use leasehold_core::mark::Mark;
 use leasehold_core::{Error, ErrorKind, Outcome};
 use serde::Deserialize;
 
-use crate::connection::Bucket;
-
 /// The remedy for a store without conditional writes.
 const USE_ANOTHER: &str =
     "use a store or a version that supports `If-Match` and `If-None-Match` on writes, or another engine";
@@ -28,10 +26,18 @@ pub(crate) enum Action {
     GetLifecycle,
 }
 
+/// The bucket, as messages name it.
+#[derive(Clone, Copy)]
+pub(crate) struct Target<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) prefix: &'a str,
+    pub(crate) region: &'a str,
+}
+
 /// What an error message needs to know about the request that failed.
 #[derive(Clone, Copy)]
 pub(crate) struct Call<'a> {
-    pub(crate) bucket: &'a Bucket,
+    pub(crate) bucket: Target<'a>,
     pub(crate) operation: &'static str,
     pub(crate) action: Action,
 }
@@ -56,8 +62,8 @@ pub(crate) fn code(response: &Response) -> String {
 
 impl Action {
     /// The remedy that names the IAM permissions for this action.
-    pub(crate) fn grant(self, bucket: &Bucket) -> String {
-        let partition = match bucket.client.endpoint().region.as_str() {
+    pub(crate) fn grant(self, bucket: Target<'_>) -> String {
+        let partition = match bucket.region {
             region if region.starts_with("cn-") => "aws-cn",
             region if region.starts_with("us-gov-") => "aws-us-gov",
             _ => "aws",
@@ -90,7 +96,7 @@ impl Call<'_> {
             |kind, message: &str| Error::new(kind, self.operation, format!("{message} ({})", reason.trim()));
         let again =
             |message| Fault::Again(new(ErrorKind::Unavailable, message).with_outcome(Outcome::Unknown));
-        let (bucket, signed_for) = (&self.bucket.name, &self.bucket.client.endpoint().region);
+        let (bucket, signed_for) = (self.bucket.name, self.bucket.region);
         let header = response.head.headers.get("x-amz-bucket-region");
         let region = excerpt(header.map_or(region.as_bytes(), |header| header.as_bytes()));
         let is_misdirected = status.is_redirection() || status == StatusCode::BAD_REQUEST;

@@ -2,15 +2,15 @@
 
 // Each row imports only from the rows below it.
 //
-// engine, operator        the public interfaces: `Engine` and `Router`, and `RouteMove`
-// listing, records        listing locks; job records
-// queue                   joining and renewing, after the checks of the route
-// agreement               detecting clients whose routes disagree
-// routing                 from a lock name to its engines
-// moving                  moving a route to other engines
-// connection              one configured engine, with its cached move record
-// schema, file            the stored formats; reading `leasehold.toml`
-// config, support         the configuration; helpers
+// - `engine`, `operator`: the public interfaces: `Engine` and `Router`, and `RouteMove`
+// - `listing`, `records`: listing locks; job records
+// - `queue`: joining and renewing, after the checks of the route
+// - `agreement`: detecting clients whose routes disagree
+// - `routing`: from a lock name to its engines
+// - `moving`: moving a route to other engines
+// - `connection`: one configured engine, with its cached move record
+// - `schema`, `file`: the stored formats; reading `leasehold.toml`
+// - `config`, `support`: the configuration; helpers
 mod agreement;
 mod config;
 mod connection;

@@ -6,6 +6,7 @@ mod axum_shop;
 mod engine_tables;
 mod go_client;
 mod guides;
+mod imports;
 mod links;
 mod markdown;
 mod programs;

@@ -12,9 +12,8 @@ use leasehold_core::claim::Manner;
 use leasehold_core::kit::sql_table::Request;
 
 use crate::connection::pool::Role;
-use crate::engine::BATCH_MAX;
 use crate::queue::entry::{Entry, groups, items};
-use crate::queue::state::Inner;
+use crate::queue::state::{BATCH_MAX, Inner};
 use crate::wire::item::Item;
 use crate::wire::procedures::Status;
 use crate::wire::survey;

@@ -15,6 +15,11 @@ use crate::connection::pool::{Pool, Role, Session};
 use crate::error;
 use crate::queue::waiters::Waiters;
 
+/// The maximum number of claims in one request, and roughly the maximum in one transaction. It is this low because a
+/// contended claim costs the server a millisecond of CPU, and a batch must be answered within a waiter's TTL even on a busy
+/// machine.
+pub(crate) const BATCH_MAX: usize = 256;
+
 /// The state of one table engine. The other files of this module add its methods.
 pub(crate) struct Inner {
     pub(crate) context: Arc<Context>,

@@ -1,4 +1,4 @@
-//! The table's required schema, and how the table is checked and created.
+//! Creates the table, and checks its keys.
 
 use std::time::Duration;
 
