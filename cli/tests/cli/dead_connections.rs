@@ -1,4 +1,6 @@
 //! A firewall forgets all of a client's connections, and lets new ones through.
+//!
+//! The long tests run alone, because a leader needs the disk to commit within an eighth of a second.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -97,28 +99,28 @@ async fn leads_through(url: &str, ttl: Duration, servers: impl IntoIterator<Item
 }
 
 #[tokio::test]
-#[ignore = "long: outlasts several TTLs"]
+#[ignore = "long, alone: outlasts several TTLs"]
 async fn postgres() {
     let server = Postgres::start().unwrap();
     leads_through(&server.url(), TTL, [server.addr()]).await;
 }
 
 #[tokio::test]
-#[ignore = "long: outlasts several TTLs"]
+#[ignore = "long, alone: outlasts several TTLs"]
 async fn mysql() {
     let server = MariaDb::start().unwrap();
     leads_through(&server.url(), TTL, [server.addr()]).await;
 }
 
 #[tokio::test]
-#[ignore = "long: outlasts several TTLs"]
+#[ignore = "long, alone: outlasts several TTLs"]
 async fn redis() {
     let server = Redis::start().unwrap();
     leads_through(&server.url(), TTL, [server.addr()]).await;
 }
 
 #[tokio::test]
-#[ignore = "long: needs a cluster"]
+#[ignore = "long, alone: needs a cluster"]
 async fn redis_with_sentinels() {
     let set = Sentinels::start_divisible(&Redis::builder(), 1).unwrap();
     let (url, proxies) = proxied(&set.url(), set.sentinels().iter().map(|sentinel| sentinel.addr()));
@@ -126,14 +128,14 @@ async fn redis_with_sentinels() {
 }
 
 #[tokio::test]
-#[ignore = "long: needs a cluster"]
+#[ignore = "long, alone: needs a cluster"]
 async fn redis_cluster() {
     let cluster = Cluster::start_divisible(&Redis::builder(), 1).unwrap();
     the_term_goes_on(&cluster.url(), TTL, cluster.network().proxies()).await;
 }
 
 #[tokio::test]
-#[ignore = "long: outlasts several TTLs"]
+#[ignore = "long, alone: outlasts several TTLs"]
 async fn redlock() {
     let nodes = Redis::builder().start_many(3).unwrap();
     let addresses: Vec<String> = nodes.iter().map(|node| node.addr().to_string()).collect();
@@ -142,7 +144,7 @@ async fn redlock() {
 }
 
 #[tokio::test]
-#[ignore = "long: outlasts several TTLs"]
+#[ignore = "long, alone: outlasts several TTLs"]
 async fn etcd() {
     let server = Etcd::start().unwrap();
     leads_through(&server.url(), TTL, [server.addr()]).await;
@@ -150,28 +152,28 @@ async fn etcd() {
 
 /// A tick of the session does not count toward the lease, so this is the shortest TTL that leaves enough time.
 #[tokio::test]
-#[ignore = "long: outlasts several TTLs"]
+#[ignore = "long, alone: outlasts several TTLs"]
 async fn zookeeper() {
     let server = ZooKeeper::builder().option("maxSessionTimeout", "60000").start().unwrap();
     leads_through(&format!("{}?tick={}ms", server.url(), TICK.as_millis()), TICK * 12, [server.addr()]).await;
 }
 
 #[tokio::test]
-#[ignore = "long: outlasts several TTLs"]
+#[ignore = "long, alone: outlasts several TTLs"]
 async fn consul() {
     let server = Consul::builder().start().unwrap();
     leads_through(&server.url(), 10 * SECOND, [server.addr()]).await;
 }
 
 #[tokio::test]
-#[ignore = "long: outlasts several TTLs"]
+#[ignore = "long, alone: outlasts several TTLs"]
 async fn dynamodb() {
     let server = DynamoDb::start().unwrap();
     leads_through(&server.url(), TTL, [server.addr()]).await;
 }
 
 #[tokio::test]
-#[ignore = "long: needs kube-apiserver"]
+#[ignore = "long, alone: needs kube-apiserver"]
 async fn kubernetes() {
     let server = Kubernetes::start().unwrap();
     let proxy = Proxy::before(server.addr(), 1).unwrap();
@@ -179,7 +181,7 @@ async fn kubernetes() {
 }
 
 #[tokio::test]
-#[ignore = "long: needs MinIO"]
+#[ignore = "long, alone: needs MinIO"]
 async fn s3() {
     let server = S3::start_kind(Kind::Minio).unwrap();
     leads_through(&server.engine_url(), TTL, [server.addr()]).await;
@@ -192,7 +194,7 @@ mod service {
     use crate::support::World;
 
     #[tokio::test]
-    #[ignore = "long: outlasts several TTLs"]
+    #[ignore = "long, alone: outlasts several TTLs"]
     async fn to_the_service() {
         let world = World::new();
         let service = Service::start(&world, &[]);
@@ -201,7 +203,7 @@ mod service {
     }
 
     #[tokio::test]
-    #[ignore = "long: outlasts several TTLs"]
+    #[ignore = "long, alone: outlasts several TTLs"]
     async fn from_the_service_to_its_engine() {
         let (world, server) = (World::new(), Postgres::start().unwrap());
         let (url, proxies) = proxied(&server.url(), [server.addr()]);

@@ -1,4 +1,6 @@
 //! Thirty processes wait for one lock, on the engines where waiters and the holder write the same record.
+//!
+//! These tests run alone, because thirty waiters need the CPU to renew.
 
 use std::time::Duration;
 
@@ -68,13 +70,13 @@ fn full_queue(world: &World, url: &str) -> Vec<String> {
 }
 
 #[test]
-#[ignore = "long: needs kube-apiserver"]
+#[ignore = "long, alone: needs kube-apiserver"]
 fn kubernetes() {
     all_are_served(&Kubernetes::start().unwrap().url());
 }
 
 #[test]
-#[ignore = "long: needs MinIO"]
+#[ignore = "long, alone: needs MinIO"]
 fn s3() {
     let store = S3::start_kind(Kind::Minio).unwrap();
     let proxy = Proxy::before(store.addr(), 1).unwrap();
@@ -84,7 +86,7 @@ fn s3() {
 }
 
 #[test]
-#[ignore = "long: needs MinIO"]
+#[ignore = "long, alone: needs MinIO"]
 fn s3_holder_keeps_the_lock_while_a_crowd_joins_over_a_slow_link() {
     let store = S3::start_kind(Kind::Minio).unwrap();
     let proxy = Proxy::before(store.addr(), 1).unwrap();

@@ -32,7 +32,7 @@ fn main() -> ExitCode {
     // The tests are ignored by default, because they need other libraries. `.ci/long` runs them.
     leasehold_testkit::trial::main(
         worker_main,
-        trials.into_iter().map(|trial| trial.with_ignored_flag(true)).collect(),
+        trials.into_iter().map(|trial| trial.with_ignored_flag(true).with_kind("long")).collect(),
     )
 }
 

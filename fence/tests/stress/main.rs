@@ -150,8 +150,8 @@ fn main() -> ExitCode {
     }
     let mut trials = Vec::new();
     for (name, target) in KINDS {
-        trials.push(long(Trial::test(format!("{name}::storm"), move || Ok(storm::storm(*target)?))));
-        trials.push(long(Trial::test(format!("{name}::storm_without_a_fence"), move || {
+        trials.push(alone(Trial::test(format!("{name}::storm"), move || Ok(storm::storm(*target)?))));
+        trials.push(alone(Trial::test(format!("{name}::storm_without_a_fence"), move || {
             Ok(storm::bare(*target)?)
         })));
         let straggler = Trial::test(format!("{name}::straggler"), move || Ok(straggler::straggler(*target)?));
@@ -173,7 +173,12 @@ fn main() -> ExitCode {
 
 /// Leaves a test to `.ci/long`.
 fn long(trial: Trial) -> Trial {
-    trial.with_ignored_flag(true)
+    trial.with_ignored_flag(true).with_kind("long")
+}
+
+/// The same for a test that keeps the cores busy.
+fn alone(trial: Trial) -> Trial {
+    long(trial).with_kind("long, alone")
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, Failure> {

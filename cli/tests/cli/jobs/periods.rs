@@ -1,6 +1,8 @@
 //! 20 processes call a job together in each of 50 periods, and some are killed. `LEASEHOLD_JOB_PERIODS` sets another number.
 //!
 //! The promise holds for calls that lie within half a period, so the test fails on a machine that cannot start them that fast.
+//!
+//! These tests run alone, because forty callers of a job must start within two seconds.
 
 use std::fs;
 use std::os::unix::process::ExitStatusExt;
@@ -125,32 +127,32 @@ fn check(url: &str) {
 }
 
 #[test]
-#[ignore = "long: 50 periods"]
+#[ignore = "long, alone: 50 periods"]
 fn sqlite() {
     let world = World::new();
     check(&format!("sqlite:{}", world.path("locks.db").display()));
 }
 
 #[test]
-#[ignore = "long: 50 periods"]
+#[ignore = "long, alone: 50 periods"]
 fn postgres() {
     check(&Postgres::start().unwrap().url());
 }
 
 #[test]
-#[ignore = "long: 50 periods"]
+#[ignore = "long, alone: 50 periods"]
 fn mysql() {
     check(&MariaDb::start().unwrap().url());
 }
 
 #[test]
-#[ignore = "long: 50 periods"]
+#[ignore = "long, alone: 50 periods"]
 fn redis() {
     check(&Redis::start().unwrap().url());
 }
 
 #[test]
-#[ignore = "long: 50 periods"]
+#[ignore = "long, alone: 50 periods"]
 fn etcd() {
     check(&Etcd::start().unwrap().url());
 }

@@ -86,7 +86,7 @@ macro_rules! upgrades {
     ($($name:ident: $check:expr,)*) => {
         $(
             #[test]
-            #[ignore = "long: needs the released binary"]
+            #[ignore = "long, upgrade: needs the released binary"]
             fn $name() {
                 const CHECK: fn(Fleet) = $check;
                 CHECK(Fleet::new());

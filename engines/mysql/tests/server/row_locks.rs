@@ -83,7 +83,7 @@ async fn a_waiter_that_blocks_others_admits_them_when_it_leaves() {
 
 /// MySQL keeps row locks until its binary log is flushed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "long: needs another server version"]
+#[ignore = "long, alone: needs another server version, and the CPU to answer sixty callers within 3 s"]
 async fn sixty_callers_with_slow_commits_lose_no_lease() {
     let server = Server::builder().flavour(Flavour::MySql).start().unwrap();
     let mut clients = Vec::new();
