@@ -305,17 +305,6 @@ async fn a_failover_starts_a_pause_only_if_it_has_lost_a_hold() {
     }
 }
 
-/// Clients of different releases share this list.
-#[tokio::test]
-async fn the_stored_list_of_slow_replicas_is_read() {
-    let master = Server::start().unwrap();
-    let follower = Follower::of(&master).await;
-    follower.link.hold_way(Way::ToClient);
-    let list = format!("0 {}\n", follower.server.addr());
-    master.command(["HSET", "leasehold:{06S}.replicas", "slow", &list]).unwrap();
-    assert!(grants_at_once(&master, 2).await);
-}
-
 /// A new replication id stands for another server, to which a proxy has switched.
 #[tokio::test]
 async fn a_round_that_another_master_answers_confirms_nothing() {

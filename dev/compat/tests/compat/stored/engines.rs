@@ -280,6 +280,16 @@ async fn redis_pause() {
     pause::assert_pause_continues(&server, &server.url(), "redis-pause").await;
 }
 
+#[tokio::test]
+async fn redis_pause_whose_keys_with_a_ttl_are_evicted() {
+    let server = Redis::builder().option("maxmemory", "100mb").option("maxmemory-policy", "volatile-lru");
+    let server = server.fake_clock().start().unwrap();
+    server.stop_clock_at(WALL_CLOCK).unwrap();
+    load_redis(&server, "redis-pause-volatile/keys.txt");
+    server.command(["DEL", "leasehold:{off}:lock:", "lock:asked", "lock:lost"]).unwrap();
+    pause::assert_pause_continues(&server, &server.url(), "redis-pause-volatile").await;
+}
+
 async fn mysql(flavour: Flavour, directory: &str) {
     let server = MariaDb::builder().flavour(flavour).fake_clock().start().unwrap();
     server.run(&read(&format!("{directory}/dump.sql"))).unwrap();

@@ -6,6 +6,7 @@ mod fence;
 mod jobs;
 mod pause;
 mod pools;
+mod replicas;
 mod reservations;
 mod restarts;
 mod routes;
