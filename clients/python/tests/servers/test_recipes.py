@@ -70,6 +70,15 @@ def test_fastapi(load: Load, postgres: str, locks: lh.Client) -> None:
     with lh.testing.isolated() as faults:
         page.test_a_busy_item_is_not_sold(faults)
 
+    @page.app.post("/fail")
+    async def fail() -> None:
+        raise error
+
+    rolled_back = lh.Lost()
+    rolled_back.progress = "rolled-back"
+    for error in rolled_back, lh.Lost(), lh.Stale(), lh.Unexpected():
+        assert page.TestClient(page.app).post("/fail").status_code == (503 if error is rolled_back else 500)
+
 
 @pytest.mark.long
 def test_celery(load: Load, postgres: str, server: Server, locks: lh.Client) -> None:

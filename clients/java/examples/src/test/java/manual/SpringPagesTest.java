@@ -199,6 +199,17 @@ class SpringPagesTest {
   }
 
   @Test
+  void aRefusalIsNotAnsweredWithTryAgain() throws Exception {
+    var refusal =
+        Assertions.catchThrowableOfType(
+            LeaseholdException.class,
+            () -> other.semaphore("b", 2).run(guard -> other.semaphore("b", 3).tryAcquire()));
+    ProblemDetail answer =
+        ReflectionTestUtils.invokeMethod(context.getBean("lockErrors"), "failed", refusal);
+    assertThat(answer.getStatus()).isEqualTo(500);
+  }
+
+  @Test
   void theRegistrysLocksAreReentrantAndExcludeOtherClients() throws Exception {
     LockRegistry<?> registry = context.getBean(LockRegistry.class);
     Lock foreign = other.mutex("integration/a").asLock();
