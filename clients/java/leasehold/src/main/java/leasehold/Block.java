@@ -2,6 +2,7 @@ package leasehold;
 
 import java.util.List;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
 import java.util.concurrent.CompletionStage;
 import org.jspecify.annotations.Nullable;
 
@@ -41,7 +42,7 @@ final class Block {
           ? (T) released
           : result;
     }
-    guard.checks().returned(guard, result);
+    guard.request.client().checks.returned(guard, result);
     guard.close();
     return result;
   }
@@ -59,14 +60,14 @@ final class Block {
           } else if (result.isDone()) {
             guard.discard();
           } else {
-            guard.isDelivered = false;
+            guard.custody.isDelivered = false;
             try {
               CompletionStage<T> stage =
                   begin(guard, held -> Arguments.required("the work's stage", work.apply(held)));
               releaseAfter(guard, stage)
                   .whenComplete((value, error) -> complete(result, value, error));
             } catch (Throwable e) {
-              if (!guard.isDelivered) {
+              if (!guard.custody.isDelivered) {
                 guard.discard();
               }
               result.completeExceptionally(e);
@@ -82,13 +83,14 @@ final class Block {
       Guard guard, Work<Guard, T, E> work) throws E {
     DEPTH.set(depth() + 1);
     try {
-      guard.passOn().hold.beginBlock();
-      return InterruptWatch.call(guard.bind(ThreadHolds.Source.BLOCK), work);
+      guard.custody.isPassedOn = true;
+      guard.hold.beginBlock();
+      return InterruptWatch.call(guard.custody.bind(ThreadHolds.Source.BLOCK), work);
     } catch (Throwable e) {
-      if (!guard.isDelivered) {
+      if (!guard.custody.isDelivered) {
         throw e;
       }
-      guard.failed(e);
+      failed(guard, e);
       if (e instanceof InterruptedException) {
         guard.markStopped();
       }
@@ -100,7 +102,7 @@ final class Block {
       throw e;
     } finally {
       DEPTH.set(depth() - 1);
-      guard.unbind();
+      guard.custody.unbind();
     }
   }
 
@@ -114,13 +116,22 @@ final class Block {
     stage.whenComplete(
         (value, error) -> {
           if (error != null) {
-            guard.failed(error);
+            failed(guard, error);
           }
           guard
               .releaseAsync(error != null, List.of())
               .whenComplete((none, loss) -> complete(result, value, error != null ? error : loss));
         });
     return result;
+  }
+
+  /** Notes that the work has failed, possibly by the loss of an inner lock. */
+  private static void failed(Guard guard, Throwable error) {
+    Throwable cause = error instanceof CompletionException ? error.getCause() : error;
+    guard.work.exceptionType = (cause == null ? error : cause).getClass().getName();
+    if (cause instanceof LostException loss) {
+      guard.hold.widen(loss);
+    }
   }
 
   static <T extends @Nullable Object> void complete(

@@ -80,7 +80,7 @@ final class Checks {
   }
 
   void closedElsewhere(Guard guard) {
-    if (guard.mayHaveAdmittedLaterTask) {
+    if (guard.custody.mayHaveAdmittedLaterTask) {
       warn(
           "re-entry",
           guard,

@@ -149,7 +149,8 @@ public final class Client implements AutoCloseable {
     }
     isClosed = true;
     List<Guard> guards = Lease.guardsOf(this);
-    if (guards.stream().noneMatch(Guard::isNeeded)) {
+    // Otherwise, work or a transaction may continue under a lock after this call.
+    if (guards.stream().allMatch(each -> each.custody.isOnlyCallers() && !each.keepers.mayKeep())) {
       send("close", "timeoutMs", CLOSE_TIMEOUT);
       return;
     }
@@ -157,7 +158,7 @@ public final class Client implements AutoCloseable {
     Calls.cancelAcquisitions(handle);
     for (Guard guard : guards) {
       try {
-        if (guard.isOnlyCallers()) {
+        if (guard.custody.isOnlyCallers()) {
           guard.close();
         }
       } catch (LostException expected) {

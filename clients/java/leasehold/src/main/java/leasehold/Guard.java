@@ -5,38 +5,21 @@ import java.time.Instant;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.CompletionException;
-import java.util.concurrent.atomic.AtomicBoolean;
 import org.jspecify.annotations.Nullable;
 
 /**
  * A held lock, which any thread may close. It is renewed until then, even if nothing refers to it.
  */
 public final class Guard extends Lease implements AutoCloseable {
-  /**
-   * Whether the lock was re-entered by a caller that may have been a later, unrelated task on the
-   * same thread.
-   */
-  volatile boolean mayHaveAdmittedLaterTask;
-
-  /** Whether the application has received this guard. Until then, a failure discards it. */
-  volatile boolean isDelivered;
-
   final Request request;
 
   /** The number by which the native library recognizes a re-entry. */
   final long owner;
 
+  final Custody custody = new Custody(this);
   final WorkEnd work;
   final Keepers keepers;
   private final Json held;
-  private final AtomicBoolean isClosed = new AtomicBoolean();
-  private final Thread acquirer = Thread.currentThread();
-  private volatile ThreadHolds.@Nullable Entry binding;
-  private volatile boolean closesWithTransaction;
-
-  /** Whether a block or a future, and not the acquiring thread, decides when to close it. */
-  private volatile boolean isPassedOn;
 
   /** {@code around} has the writing transactions in which the lock was taken. */
   Guard(Request request, Json held, long owner, Hold hold, List<Transaction> around) {
@@ -120,7 +103,7 @@ public final class Guard extends Lease implements AutoCloseable {
   }
 
   void release(boolean hasFailed) {
-    if (isClosed.get()) {
+    if (custody.isClosed.get()) {
       return;
     }
     Json message = endBlock(hasFailed, ThreadTransactions.active());
@@ -152,70 +135,21 @@ public final class Guard extends Lease implements AutoCloseable {
 
   /** Returns the message for the release, or null if the guard was closed before. */
   private @Nullable Json endBlock(boolean hasFailed, List<Transaction> active) {
-    if (!beginClose()) {
+    if (!custody.beginClose()) {
       return null;
     }
-    if (acquirer != Thread.currentThread()) {
-      checks().closedElsewhere(this);
+    if (custody.acquirer != Thread.currentThread()) {
+      request.client().checks.closedElsewhere(this);
     }
     Json message = work.release(this, hasFailed);
     return keepers.endBlock(active) ? message.with("keepHandle", true) : message;
-  }
-
-  /** Notes that the work under this guard has failed, possibly by the loss of an inner lock. */
-  void failed(Throwable error) {
-    Throwable cause = error instanceof CompletionException ? error.getCause() : error;
-    work.exceptionType = (cause == null ? error : cause).getClass().getName();
-    if (cause instanceof LostException loss) {
-      hold.widen(loss);
-    }
-  }
-
-  /** Notes that a block or a future has this guard. */
-  Guard passOn() {
-    isPassedOn = true;
-    return this;
-  }
-
-  /**
-   * Whether work or a transaction may continue under this lock after the caller closes its client.
-   */
-  boolean isNeeded() {
-    return !isOnlyCallers() || keepers.mayKeep();
-  }
-
-  /** Whether it is an open guard of no block, and of no other running thread. */
-  boolean isOnlyCallers() {
-    return isDelivered
-        && !isPassedOn
-        && !isClosed.get()
-        && (acquirer == Thread.currentThread() || !acquirer.isAlive());
-  }
-
-  void closeWithTransaction() {
-    closesWithTransaction = true;
-  }
-
-  void onTransactionEnd() {
-    if (closesWithTransaction) {
-      close();
-    }
-  }
-
-  Checks checks() {
-    return request.client().checks;
-  }
-
-  Guard deliver() {
-    isDelivered = true;
-    return this;
   }
 
   /** Undoes an acquisition that no caller has received. No minimum hold remains. */
   void discard() {
     Calls.drop(handle);
     keepers.unpinAll(null);
-    beginClose();
+    custody.beginClose();
     ThreadHolds.first(entry -> entry.guard() == this).ifPresent(ThreadHolds::remove);
   }
 
@@ -226,67 +160,10 @@ public final class Guard extends Lease implements AutoCloseable {
             + "` has ended while it held "
             + names()
             + ", which will now expire; unlock in a finally block";
-    isClosed.set(true);
+    custody.isClosed.set(true);
     Calls.run(Json.of("op", "abandon", "hold", handle));
     if (keepers.unpinAll(new LostException(message))) {
       Events.LOG.log(Level.WARNING, message);
     }
-  }
-
-  private boolean beginClose() {
-    unbind();
-    return !isClosed.getAndSet(true);
-  }
-
-  /** Registers this guard as held by the calling thread. */
-  Guard bind(ThreadHolds.Source source) {
-    binding = ThreadHolds.add(this, source);
-    return this;
-  }
-
-  void unbind() {
-    ThreadHolds.Entry entry = binding;
-    if (entry != null) {
-      binding = null;
-      ThreadHolds.remove(entry);
-    }
-  }
-
-  boolean isShared() {
-    return request.kind().equals("read");
-  }
-
-  boolean isOn(Client client) {
-    return request.client() == client;
-  }
-
-  /**
-   * Whether this guard holds one of the request's names, even if the request is from another
-   * client.
-   */
-  boolean overlaps(Request other) {
-    return other.names().stream().anyMatch(this::has);
-  }
-
-  /**
-   * Whether this guard holds all locks of the request, through the same client and in a sufficient
-   * mode.
-   */
-  boolean covers(Request other) {
-    return isOn(other.client())
-        && other.names().stream().allMatch(this::has)
-        && (!isShared() || other.kind().equals("read"));
-  }
-
-  /** Whether this guard was acquired by the same request, apart from options. */
-  boolean isFrom(Request other) {
-    return covers(other)
-        && request.kind().equals(other.kind())
-        && names().size() == other.names().size();
-  }
-
-  boolean has(String name) {
-    return names().contains(name)
-        || request.kind().equals("pool") && request.names().contains(name);
   }
 }

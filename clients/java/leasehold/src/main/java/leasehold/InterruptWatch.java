@@ -22,13 +22,13 @@ final class InterruptWatch extends AbstractInterruptibleChannel {
   static <T extends @Nullable Object, E extends Throwable> T call(Guard job, Work<Guard, T, E> work)
       throws E {
     if (!job.work.watchesStops()) {
-      return work.apply(job.deliver());
+      return work.apply(job.custody.deliver());
     }
     var watch = new InterruptWatch(job);
     INNERMOST.set(watch);
     watch.begin();
     try {
-      return work.apply(job.deliver());
+      return work.apply(job.custody.deliver());
     } finally {
       try {
         watch.end(true);

@@ -12,6 +12,7 @@ import org.jspecify.annotations.Nullable;
  * guard, which then shows the lock's state beyond the end of its block.
  */
 final class Keepers {
+  volatile boolean closesWithTransaction;
   private final Guard guard;
 
   /** The writing transactions in which the lock was taken. */
@@ -66,7 +67,9 @@ final class Keepers {
         hasCommitted -> {
           ThreadHolds.remove(entry);
           try {
-            guard.onTransactionEnd();
+            if (closesWithTransaction) {
+              guard.close();
+            }
           } finally {
             late.end(hasCommitted);
             unpin(null);

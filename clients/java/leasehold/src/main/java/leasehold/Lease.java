@@ -40,7 +40,7 @@ public abstract sealed class Lease permits Guard, Term {
   static List<Guard> guardsOf(Client client) {
     return OPEN.values().stream()
         .flatMap(lease -> lease instanceof Guard guard ? Stream.of(guard) : Stream.empty())
-        .filter(guard -> guard.isOn(client))
+        .filter(guard -> guard.request.client() == client)
         .toList();
   }
 

@@ -35,7 +35,9 @@ record LockView(Request request) implements Lock {
       // A call without a timeout cannot return false, so if it did not get the lock, guard() throws
       // BusyException.
       if (reply.isHeld() || !request.spec().has("timeoutMs")) {
-        reply.guard().bind(ThreadHolds.Source.LOCK).deliver();
+        Custody custody = reply.guard().custody;
+        custody.bind(ThreadHolds.Source.LOCK);
+        custody.deliver();
         isHeld = true;
       }
       return isHeld;
@@ -48,8 +50,7 @@ record LockView(Request request) implements Lock {
 
   @Override
   public void unlock() {
-    ThreadHolds.first(
-            entry -> entry.source() == ThreadHolds.Source.LOCK && entry.guard().isFrom(request))
+    ThreadHolds.first(entry -> entry.source() == ThreadHolds.Source.LOCK && entry.isFrom(request))
         .orElseThrow(
             () ->
                 new IllegalMonitorStateException(

@@ -171,11 +171,11 @@ public abstract sealed class Lockable<S> extends Options<S>
     try (reply) {
       Guard guard = reply.guard();
       if (request.isUntilCommit()) {
-        guard.closeWithTransaction();
+        guard.keepers.closesWithTransaction = true;
       } else if (request.spec().has("reentrant")) {
-        guard.bind(ThreadHolds.Source.REENTRANT_GUARD);
+        guard.custody.bind(ThreadHolds.Source.REENTRANT_GUARD);
       }
-      return guard.deliver();
+      return guard.custody.deliver();
     }
   }
 }

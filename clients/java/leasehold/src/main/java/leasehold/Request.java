@@ -33,9 +33,13 @@ record Request(Client client, Json spec, End end) {
     return kind().equals("job");
   }
 
+  boolean isShared() {
+    return kind().equals("read");
+  }
+
   /** Whether it is an exclusive lock that may protect the data of a transaction. */
   boolean protectsWrites() {
-    return end != End.WITH_BLOCK && !kind().equals("permits") && !kind().equals("read");
+    return end != End.WITH_BLOCK && !kind().equals("permits") && !isShared();
   }
 
   Request with(@Nullable Object... fields) {
@@ -104,10 +108,10 @@ record Request(Client client, Json spec, End end) {
       return reply;
     }
     Guard held = holder.guard();
-    boolean wantsReentry = spec.has("reentrant") && held.covers(this);
+    boolean wantsReentry = spec.has("reentrant") && holder.covers(this);
     Optional<String> obstacle =
         wantsReentry ? ThreadHolds.obstacle(holder, this) : Optional.empty();
-    if (obstacle.isPresent() && !spec.has("timeoutMs") && !held.isShared()) {
+    if (obstacle.isPresent() && !spec.has("timeoutMs") && !held.request.isShared()) {
       throw new IllegalStateException("deadlock on " + names() + ": " + obstacle.get());
     }
     long owner = obstacle.isPresent() ? ThreadHolds.newOwner() : held.owner;
@@ -184,7 +188,9 @@ record Request(Client client, Json spec, End end) {
         result -> {
           try (var reply = new Reply(this, owner, null, List.of())) {
             reply.result = result;
-            return reply.guard(false).passOn().deliver();
+            Custody custody = reply.guard(false).custody;
+            custody.isPassedOn = true;
+            return custody.deliver();
           }
         },
         Guard::discard);
@@ -256,7 +262,7 @@ record Request(Client client, Json spec, End end) {
 
     @Override
     public void close() {
-      if (guard == null || !guard.isDelivered) {
+      if (guard == null || !guard.custody.isDelivered) {
         Calls.undo(result);
         if (guard != null) {
           guard.discard();

@@ -79,6 +79,34 @@ final class ThreadHolds {
     boolean isScoped() {
       return source == Source.BLOCK || source == Source.TRANSACTION;
     }
+
+    boolean isOn(Client client) {
+      return guard.request.client() == client;
+    }
+
+    /** Whether it holds one of the request's names, even if the request is from another client. */
+    boolean overlaps(Request other) {
+      return other.names().stream().anyMatch(this::holds);
+    }
+
+    /** Whether it holds all of the request's locks, on the same client and in a sufficient mode. */
+    boolean covers(Request other) {
+      return isOn(other.client())
+          && other.names().stream().allMatch(this::holds)
+          && (!guard.request.isShared() || other.isShared());
+    }
+
+    /** Whether it was acquired by the same request, apart from options. */
+    boolean isFrom(Request other) {
+      return covers(other)
+          && guard.request.kind().equals(other.kind())
+          && guard.names().size() == other.names().size();
+    }
+
+    private boolean holds(String name) {
+      return guard.names().contains(name)
+          || guard.request.kind().equals("pool") && guard.request.names().contains(name);
+    }
   }
 
   static long newOwner() {
@@ -90,11 +118,9 @@ final class ThreadHolds {
    * re-enter.
    */
   static Optional<Entry> holder(Request request) {
-    return first(entry -> entry.guard.covers(request))
-        .or(
-            () ->
-                first(entry -> entry.guard.isOn(request.client()) && entry.guard.overlaps(request)))
-        .or(() -> first(entry -> entry.guard.overlaps(request)));
+    return first(entry -> entry.covers(request))
+        .or(() -> first(entry -> entry.isOn(request.client()) && entry.overlaps(request)))
+        .or(() -> first(entry -> entry.overlaps(request)));
   }
 
   /**
@@ -126,7 +152,7 @@ final class ThreadHolds {
     // out. A wait without a timeout does, because in a loop it would otherwise hang.
     if (!caller.isPooled() && caller.tasks() == holder.stack.tasks()
         || step == CallStack.Step.AMBIGUOUS && !request.spec().has("timeoutMs")) {
-      holder.guard.mayHaveAdmittedLaterTask = true;
+      holder.guard.custody.mayHaveAdmittedLaterTask = true;
       return Optional.empty();
     }
     return Optional.of(
@@ -138,7 +164,7 @@ final class ThreadHolds {
   static void noteRefusal(Request request) {
     for (Entry entry :
         THREADS.getOrDefault(Thread.currentThread(), new ConcurrentLinkedDeque<>())) {
-      if (entry.source == Source.LOCK && entry.guard.covers(request)) {
+      if (entry.source == Source.LOCK && entry.covers(request)) {
         CallStack call = CallStack.capture();
         entry.refused.put(call.tasks(), call);
       }
@@ -160,7 +186,7 @@ final class ThreadHolds {
   }
 
   private static boolean has(Request request, Predicate<Entry> condition) {
-    return first(entry -> entry.guard.covers(request) && condition.test(entry)).isPresent();
+    return first(entry -> entry.covers(request) && condition.test(entry)).isPresent();
   }
 
   /** Finds this thread's latest entry that meets the condition, whichever task it belongs to. */

@@ -9,8 +9,10 @@ import java.util.concurrent.atomic.AtomicInteger;
 import java.util.stream.Stream;
 import leasehold.support.Child;
 import leasehold.support.Warnings;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
+@Tag("versions")
 class ChecksTest extends WithEngine {
   @Test
   void onlyAResultWithWorkLeftWarns() throws Exception {

@@ -21,6 +21,7 @@ import leasehold.support.Database;
 import leasehold.support.Servers;
 import leasehold.support.Warnings;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.function.ThrowingConsumer;
 import org.junit.jupiter.params.ParameterizedTest;
@@ -30,6 +31,7 @@ import org.postgresql.PGConnection;
 import org.postgresql.PGStatement;
 import org.postgresql.jdbc.PgConnection;
 
+@Tag("versions")
 class FenceTest extends WithEngine {
   private static void sell(Connection connection) throws SQLException {
     connection.createStatement().execute("INSERT INTO sales VALUES (1)");

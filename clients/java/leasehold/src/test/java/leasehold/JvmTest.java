@@ -23,6 +23,7 @@ import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 
 /** Loading, pauses and shutdown. */
+@Tag("versions")
 class JvmTest {
   private static final String PROGRAMS = Programs.class.getName();
 

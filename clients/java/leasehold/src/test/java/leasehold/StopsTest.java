@@ -7,11 +7,13 @@ import java.util.List;
 import java.util.Optional;
 import leasehold.support.Child;
 import leasehold.support.Warnings;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.CsvSource;
 
 /** Jobs that return after a stop. */
+@Tag("versions")
 class StopsTest extends WithEngine {
   @ParameterizedTest
   @CsvSource({

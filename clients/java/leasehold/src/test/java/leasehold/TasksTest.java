@@ -24,9 +24,11 @@ import kotlin.coroutines.jvm.internal.BaseContinuationImpl;
 import leasehold.support.Warnings;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.junit.jupiter.api.AfterEach;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 /** Several tasks on one thread. */
+@Tag("versions")
 class TasksTest extends WithEngine {
   private final ExecutorService thread = Executors.newSingleThreadExecutor();
 

@@ -77,7 +77,7 @@ class UndoTest extends WithEngine {
   private void isUndone(ThrowingCallable call) throws Exception {
     assertThatThrownBy(call).isSameAs(failure);
     assertThat(other.inspect("")).isEmpty();
-    assertThat(ThreadHolds.first(entry -> entry.guard().isOn(client))).isEmpty();
+    assertThat(ThreadHolds.first(entry -> entry.isOn(client))).isEmpty();
   }
 
   @ParameterizedTest
