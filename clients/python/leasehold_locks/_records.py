@@ -50,8 +50,8 @@ _new = tuple.__new__
 
 
 def _claim(row: list[Any]) -> Claim:
-    id, owner, payload, weight, token, age_ms, ttl_left_ms, revoked, looks_dead = row
-    fields = id, owner, payload, weight, token, _seconds(age_ms), _seconds(ttl_left_ms), revoked
+    claim_id, owner, payload, weight, token, age_ms, ttl_left_ms, revoked, looks_dead = row
+    fields = claim_id, owner, payload, weight, token, _seconds(age_ms), _seconds(ttl_left_ms), revoked
     return _new(_DeadClaim if looks_dead else Claim, fields)
 
 
