@@ -52,6 +52,7 @@ impl Inner {
         }
         match value {
             Value::Nil => Ok(None),
+            Value::Int(1) => Ok(change.and_then(|[expected, _]| expected.map(str::to_owned))),
             Value::BulkString(value) => {
                 String::from_utf8(value).map(Some).map_err(|_| self.corrupt(operation, hash))
             }
