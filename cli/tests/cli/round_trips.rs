@@ -55,10 +55,10 @@ macro_rules! limits {
 
 // A new name, `all` of 20, a job's first run, a client's first lock, and `leasehold run`.
 limits! {
-    redis:     [1,  3,  7,  5,  7], "needs redis",     Redis::start();
-    postgres:  [1,  4,  7,  9, 11], "needs postgres",  Postgres::start();
+    redis:     [1,  3,  6,  5,  7], "needs redis",     Redis::start();
+    postgres:  [1,  4,  6,  9, 11], "needs postgres",  Postgres::start();
     mysql:     [1,  6, 12, 14, 18], "needs mysql",     MariaDb::start();
-    etcd:      [1,  6,  7,  6,  9], "needs etcd",      Etcd::start();
+    etcd:      [1,  6,  6,  6,  9], "needs etcd",      Etcd::start();
     zookeeper: [2, 14, 10,  9, 12], "needs zookeeper", ZooKeeper::builder().option("tickTime", "2000").start();
     consul:    [1,  6,  9,  5,  8], "needs consul",    Consul::start();
 }

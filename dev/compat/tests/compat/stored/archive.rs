@@ -75,3 +75,18 @@ async fn an_archive_is_not_listed_and_is_forgotten_with_its_job() {
     let engine = leasehold::open_on(&url, stopped(UPTIME)).await.unwrap();
     assert_eq!(engine.jobs().unwrap().list(&all, None).await.unwrap().records, []);
 }
+
+/// 0.10 has run the keys `key-0` to `key-1079`, and `failed` twice.
+#[tokio::test]
+async fn a_short_companion_and_its_archive_have_all_keys() {
+    let directory = copy("sqlite-short-companion");
+    let job = open(&directory).await.job("import").unwrap();
+    for key in ["new-0", "new-1"] {
+        for nth in (0..1000).step_by(37).chain(1000..1080) {
+            assert!(!runs(job.clone().once_for(&format!("key-{nth}"))).await, "key {nth} has run again");
+        }
+        assert!(runs(job.clone().once_for(key)).await);
+    }
+    let limited = job.once_for("failed").attempts(2).run(async |_| Ok::<(), ()>(())).await;
+    assert_eq!(limited.unwrap_err().kind(), ErrorKind::Refused, "it has failed twice");
+}
