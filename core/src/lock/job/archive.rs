@@ -170,7 +170,7 @@ impl<'a> Archive<'a> {
         let pending =
             companion.keys.iter().enumerate().filter(|(_, key)| key.token.get() >= self.index.pending);
         // The companion keeps that many keys anyway, so they can wait, and are then copied together.
-        if pending.clone().count() <= KEYED_RUNS_KEPT {
+        if pending.clone().count() <= KEYED_RUNS_KEPT && companion.excess(true) == 0 {
             return Ok(Some(index));
         }
         for (nth, key) in pending {

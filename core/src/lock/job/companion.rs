@@ -207,8 +207,11 @@ impl Companion {
     /// Drops the archived keys, except for those of `runs` and the one that starts now, whose counts can still change. Then it drops
     /// the oldest keys that do not fit, which must be in the archive too.
     pub(super) fn make_room(&mut self, key: Option<&str>, runs: &[Run]) {
-        let in_use: Vec<_> = runs.iter().filter_map(Run::key).chain(key).map(hash).collect();
-        self.keys.retain(|key| key.token.get() >= self.archived_below || in_use.contains(&key.hash));
+        // Until the last start has reached the main record, it or an earlier one may still do so, and then needs its key's count.
+        if self.runs.first().is_some_and(|writer| (writer.token.get(), writer.start_ms) == self.counted) {
+            let in_use: Vec<_> = runs.iter().filter_map(Run::key).chain(key).map(hash).collect();
+            self.keys.retain(|key| key.token.get() >= self.archived_below || in_use.contains(&key.hash));
+        }
         let excess = self.excess(key.is_some_and(|key| self.key(key).is_none()));
         self.keys.drain(..excess);
     }

@@ -224,6 +224,28 @@ async fn a_start_does_not_rely_on_a_check_that_other_callers_have_outdated() {
     }
 }
 
+#[tokio::test]
+async fn a_start_that_is_recorded_late_counts_as_a_further_attempt_of_an_archived_key() {
+    let (stream, name) = (Stream::new("job"), Name::new("job").unwrap());
+    let limited = stream.job(9000).attempts(3);
+    assert!(ran(&limited, Err(())).await && ran(&limited, Err(())).await);
+    stream.run_as_0_8(0..KEYS_KEPT - 1).await;
+    assert_eq!(stream.runs(1000..1060).await, 60);
+    // The third start writes the companion. Its write of the main record arrives only after two later starts have done the same.
+    let before = stream.store.read(&name).await.unwrap();
+    assert!(ran(&limited, Err(())).await);
+    let late = stream.store.read(&name).await.unwrap();
+    assert!(stream.store.swap(&name, late.as_deref(), before.as_deref()).await.unwrap());
+    for key in [2000, 2001] {
+        assert_eq!(stream.runs([key]).await, 1);
+        let written = stream.store.read(&name).await.unwrap();
+        assert!(stream.store.swap(&name, written.as_deref(), before.as_deref()).await.unwrap());
+    }
+    assert!(stream.store.swap(&name, before.as_deref(), late.as_deref()).await.unwrap());
+    let error = limited.run(|_| async { Ok::<_, ()>(()) }).await.unwrap_err();
+    assert!(error.to_string().contains("3 of 3 attempts"), "{error}");
+}
+
 /// Old and new keys are called in any order. Starts die at any write, work fails, and old keys are removed in between.
 #[tokio::test]
 async fn a_short_companion_loses_no_result_and_no_attempt() {
