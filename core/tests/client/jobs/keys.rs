@@ -229,7 +229,8 @@ async fn a_start_that_is_recorded_late_counts_as_a_further_attempt_of_an_archive
     let (stream, name) = (Stream::new("job"), Name::new("job").unwrap());
     let limited = stream.job(9000).attempts(3);
     assert!(ran(&limited, Err(())).await && ran(&limited, Err(())).await);
-    stream.run_as_0_8(0..KEYS_KEPT - 1).await;
+    assert_eq!(stream.runs([9001]).await, 1);
+    stream.run_as_0_8(0..KEYS_KEPT - 2).await;
     assert_eq!(stream.runs(1000..1060).await, 60);
     // The third start writes the companion. Its write of the main record arrives only after two later starts have done the same.
     let before = stream.store.read(&name).await.unwrap();
