@@ -152,8 +152,9 @@ impl Limit {
     /// falls to that number at once. Otherwise it rises by at most two for each answered claim, on the assumption that
     /// the `fixed` part of the latency does not grow with the load.
     fn adjust(&mut self, sent: Sent, latency: Duration, allowed: Duration, fixed: Duration, rate: f64) {
-        let fitting =
-            |fixed| (sent.in_flight as f64 * (allowed - fixed).div_duration_f64(latency - fixed)) as usize;
+        let fitting = |fixed: Duration| {
+            (sent.in_flight as f64 * (allowed - fixed).div_duration_f64(latency - fixed)) as usize
+        };
         // Do not grow beyond what the current load would need if the link suddenly became as slow as is allowed.
         let needed = BUDGET_INITIAL.max(3 * sent.in_flight).max((rate * allowed.as_secs_f64()) as usize);
         self.size = if latency > allowed {
