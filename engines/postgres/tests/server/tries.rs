@@ -51,6 +51,18 @@ async fn a_refused_try_writes_nothing_and_needs_no_row_lock() {
     assert_eq!(next_transaction(), before + 1, "a try has taken a transaction id");
 }
 
+/// The trigger plays a rival that inserts the lock's row first, and has deleted it again before the second try.
+#[tokio::test]
+async fn a_try_does_not_overtake_an_earlier_one_that_found_the_row_busy() {
+    let server = Server::start().unwrap();
+    let engine = open(&server.url()).await;
+    server.sql("CREATE SEQUENCE public.inserts").unwrap();
+    before_each("INSERT", &server, "IF nextval('public.inserts') = 1 THEN RETURN NULL; END IF");
+    let mut standings = engine.try_claim(&[claim("m", 1), claim("m", 2)]).await;
+    token(&standings.remove(0).unwrap());
+    assert_eq!(standings.remove(0).unwrap(), BUSY);
+}
+
 #[tokio::test]
 async fn a_try_keeps_a_local_handoff_that_the_database_has_not_seen() {
     let server = Server::builder().fake_clock().start().unwrap();

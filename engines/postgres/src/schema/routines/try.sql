@@ -1,6 +1,6 @@
 -- Grants or refuses claims one by one, except those in `answered`. It returns the rows of leasehold_work, with 'refused' in place
 -- of 'queued' and 'behind'. Callers sort the claims by name. Only the tries of a single lock wait for its row, because with
--- several locks that could deadlock.
+-- several locks that could deadlock. After a name is reported as busy, its other tries are skipped too, because the client repeats them.
 CREATE OR REPLACE FUNCTION leasehold_try(
     answered text[], me text, names text[], ids text[], capacities int[], weights int[], ttls bigint[], at_leasts bigint[],
     owners text[], payloads text[]
@@ -11,12 +11,13 @@ AS $$
 DECLARE
     gate CONSTANT text := CASE WHEN names[1] = ALL (names) THEN names[1] END;
     obstacle record;
+    busy text;
     waits boolean;
     joined int;
     renewed int;
 BEGIN
     FOR nth IN 1 .. cardinality(ids) LOOP
-        CONTINUE WHEN ids[nth] = ANY (answered);
+        CONTINUE WHEN ids[nth] = ANY (answered) OR names[nth] = busy;
         obstacle := leasehold_obstacle(names[nth], ids[nth], capacities[nth], weights[nth]);
         IF obstacle.kind IS NULL THEN
             -- After a wait at the gate, another try has probably won.
@@ -51,7 +52,9 @@ BEGIN
             LOOP
                 waits := waits OR kind IN ('queued', 'behind');
                 CONTINUE WHEN kind IN ('queued', 'behind');
-                IF kind = 'full' THEN
+                IF kind = 'busy' THEN
+                    busy := whose;
+                ELSIF kind = 'full' THEN
                     kind := coalesce((leasehold_obstacle(names[nth], claim, capacities[nth], weights[nth])).kind, kind);
                 END IF;
                 RETURN NEXT;
