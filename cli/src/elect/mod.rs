@@ -16,7 +16,7 @@ use crate::metrics::leader;
 use crate::outage::Outages;
 use crate::output::{note, printable, span, warning};
 use crate::run::{Plan, Session, Times, command_problem, failed};
-use crate::signals::{Either, STOPS, Signals};
+use crate::signals::{Either, Signals};
 
 pub(crate) use args::ElectArgs;
 use check::Check;
@@ -138,7 +138,7 @@ async fn report_drain(session: &Session) -> Infallible {
     let (clock, (first, interval), mut seconds) = (session.client.clock(), DRAIN_SECONDS, 0);
     loop {
         clock.sleep_until(clock.now() + Duration::from_secs(1)).await;
-        seconds += u64::from(must_stop(&session.signals));
+        seconds += u64::from(session.signals.stop().is_some());
         if seconds % interval == first {
             warning(format_args!(
                 "the command is still running about {seconds} s after the stop signal, and `{}` stays held until it exits; if it \
@@ -149,14 +149,10 @@ async fn report_drain(session: &Session) -> Infallible {
     }
 }
 
-fn must_stop(signals: &Signals) -> bool {
-    STOPS.iter().any(|&stop| signals.received().contains(stop))
-}
-
 /// Whether this process exits, instead of standing for election again, after a term whose command ended with `end`.
 fn is_final(end: &Result<End, Failure>, signals: &Signals) -> bool {
     let received = signals.received();
-    must_stop(signals)
+    signals.stop().is_some()
         || match end {
             Ok(End::Code(_) | End::Skipped(_)) => false,
             Ok(End::Signal(number)) => received.iter().any(|signal| signal as i32 == i32::from(*number)),

@@ -20,7 +20,7 @@ use nix::spawn::{PosixSpawnAttr, PosixSpawnFileActions, PosixSpawnFlags, posix_s
 use nix::sys::signal::{SigSet, Signal};
 use rustix::process::{Pid, WaitOptions, getpid, kill_process, waitpid};
 
-use super::process;
+use super::{Report, process};
 use crate::signals::{Came, FORWARDED, STOPS, listed};
 
 /// How long a signal is held back. systemd and `timeout` first signal `leasehold`, and only then the other processes. Copies of a
@@ -124,11 +124,12 @@ impl Relay {
         }
     }
 
-    /// Ends the witness, and returns a stop signal that has reached it or the guardian, and that `leasehold` has not reported.
-    pub(super) fn unreported_stop(&mut self) -> Option<Signal> {
+    /// Ends the witness, and reports a stop signal that has reached it or the guardian, and that `leasehold` has not reported.
+    pub(super) fn unreported_stop(&mut self) -> Option<Report> {
         self.end_witness();
-        let seen = self.witnessed | pending(getpid());
-        STOPS.into_iter().find(|&signal| seen.contains(signal))
+        let stop_in = |signals: SigSet| STOPS.into_iter().find(|&signal| signals.contains(signal));
+        let own = stop_in(pending(getpid())).map(|signal| Report::Signalled(signal as u8));
+        own.or(stop_in(self.witnessed).map(|_| Report::Witnessed))
     }
 
     /// Whether a signal of this reach was sent to the process.

@@ -110,8 +110,8 @@ impl Guardian {
             self.follow_schedule()?;
             self.wait()?;
         }
-        if let Some(signal) = self.relay.unreported_stop() {
-            self.report(Report::Signalled(signal as u8));
+        if let Some(report) = self.relay.unreported_stop() {
+            self.report(report);
         }
         self.report(Report::Ended(self.ending));
         Ok(())

@@ -50,8 +50,10 @@ pub(crate) enum Report {
     Detached,
     /// The guardian was not permitted to signal a process, and has named it in a warning.
     Denied,
-    /// This stop signal has reached the guardian or the witness. It is reported just before the end.
+    /// This stop signal has reached the guardian. It is reported just before the end.
     Signalled(u8),
+    /// Like `Signalled`, but a stop signal has reached only the witness, so it may have been meant for any `cat`.
+    Witnessed,
     /// The command and all that it started are gone, apart from detached processes that may stay. This is the run's result.
     Ended(Ending),
 }
@@ -136,6 +138,7 @@ impl Message for Report {
             Self::Detached => (b'o', 0),
             Self::Denied => (b'd', 0),
             Self::Signalled(signal) => (b'i', signal.into()),
+            Self::Witnessed => (b'w', 0),
             Self::Ended(Ending::Exited(code)) => (b'e', code.into()),
             Self::Ended(Ending::Killed(signal)) => (b'k', signal.into()),
         }
@@ -152,6 +155,7 @@ impl Message for Report {
             b'o' => Self::Detached,
             b'd' => Self::Denied,
             b'i' => Self::Signalled(u8::try_from(number).ok()?),
+            b'w' => Self::Witnessed,
             b'e' => Self::Ended(Ending::Exited(u8::try_from(number).ok()?)),
             b'k' => Self::Ended(Ending::Killed(u8::try_from(number).ok()?)),
             _ => return None,
@@ -231,6 +235,7 @@ mod tests {
             Report::LeftBehind,
             Report::Denied,
             Report::Signalled(15),
+            Report::Witnessed,
             Report::Ended(Ending::Exited(255)),
             Report::Ended(Ending::Killed(9)),
         ]);

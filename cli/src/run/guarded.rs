@@ -32,11 +32,14 @@ use crate::guardian::{
 };
 use crate::history::now;
 use crate::output::{error, note, span};
+use crate::signals::Signals;
 
 /// How long before the deadline this process kills the command if the guardian has not done so.
 const TAKE_OVER: Duration = Duration::from_millis(25);
 /// How often the list of bystanders (descendants that the command did not start) is refreshed, if there are any.
 const RELIST: Duration = Duration::from_millis(200);
+/// How long a stop may take from the command's exit to this process, if a CI runner signals one process after the other.
+const STOP_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// Replaces the claim that the command was stopped or killed, if one of its processes could not be signalled.
 const DENIED: &str = "while a process was running that leasehold may not signal";
@@ -73,6 +76,8 @@ pub(super) struct Guarded<'a> {
     stop_cause: Option<String>,
     /// A stop signal that the guardian has seen, and that this process may not have received.
     signalled: Option<u8>,
+    /// Whether only the witness has seen a stop signal.
+    is_witnessed: bool,
     /// Whether a warning has named a process that could not be signalled.
     is_denied: bool,
     /// Whether a failure to kill the command has been reported.
@@ -127,6 +132,7 @@ impl<'a> Guarded<'a> {
             stopped: false,
             stop_cause: None,
             signalled: None,
+            is_witnessed: false,
             is_denied: false,
             kill_failed: false,
             ran: true,
@@ -151,8 +157,11 @@ impl<'a> Guarded<'a> {
                 Protection::Nothing => News::Lost,
             });
         let outcome = self.watch(session, stop, protection).await?;
-        if let Some(number) = self.signalled.filter(|_| self.plan.job.is_some()) {
-            session.signals.note(number);
+        if self.plan.job.is_some() {
+            self.signalled.into_iter().for_each(|number| session.signals.note(number));
+            if self.is_witnessed && !self.stopped && matches!(outcome, Outcome::Ended(Ending::Exited(0))) {
+                self.await_stop(&session.signals).await;
+            }
         }
         let when = match outcome {
             Outcome::NotStarted(errno) => {
@@ -185,6 +194,14 @@ impl<'a> Guarded<'a> {
         let cleared = self.stop_cause.as_deref().filter(|_| lease.renewal_error().is_none());
         let revoked = if session.under.get().is_some() { loss::RELEASED } else { loss::REVOKED };
         Err(loss::lost(lease, when, is_revoked.then_some(revoked).or(cleared)))
+    }
+
+    /// Gives a stop time to reach this process, but not so long that the lock reaches its `--at-most` limit.
+    async fn await_stop(&self, signals: &Signals) {
+        let limit =
+            self.plan.times.at_most.map_or(Moment::NEVER, |most| self.began + most - self.plan.timing.grace);
+        let stop = async { while signals.stop().is_none() && signals.next().await.is_ok() {} };
+        self.clock.in_time(limit.min(self.clock.now() + STOP_DELAY_MAX), stop).await;
     }
 
     /// Passes deadlines and signals on to the guardian until all of the command's processes have exited. `protection`
@@ -277,6 +294,10 @@ impl<'a> Guarded<'a> {
                 }
                 Report::Signalled(number) => {
                     self.signalled = Some(number);
+                    continue;
+                }
+                Report::Witnessed => {
+                    self.is_witnessed = true;
                     continue;
                 }
                 Report::Detached => {

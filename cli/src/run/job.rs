@@ -17,7 +17,7 @@ use super::{nested, program, refused};
 use crate::exit::{End, Failure, INTERNAL, LOST, UNAVAILABLE};
 use crate::history::{failure, now, timestamp};
 use crate::output::{is_quiet, note, one_line, printable, warning, warning_even_if_quiet};
-use crate::signals::{Either, STOPS};
+use crate::signals::Either;
 
 /// The timeout of a request that only supplies details for a message.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -209,8 +209,8 @@ impl<'a> Call<'a> {
                 job::End::Exit((*code).into())
             }
         };
-        let stop = STOPS.into_iter().find(|signal| self.session.signals.received().contains(*signal));
-        let stop = stop.filter(|_| end.is_success() && !self.plan.args.finishes_on_stop);
+        let stop =
+            self.session.signals.stop().filter(|_| end.is_success() && !self.plan.args.finishes_on_stop);
         let end = match stop {
             Some(signal) => {
                 warning_even_if_quiet(format_args!(

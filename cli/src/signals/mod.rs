@@ -140,6 +140,11 @@ impl Signals {
     pub(crate) fn received(&self) -> SigSet {
         self.received.get()
     }
+
+    /// One of the [`STOPS`] that has been read.
+    pub(crate) fn stop(&self) -> Option<Signal> {
+        STOPS.into_iter().find(|&signal| self.received().contains(signal))
+    }
 }
 
 /// Which came first: the result of the work, or a signal that ends the process.

@@ -84,8 +84,31 @@ async fn a_stop_counts_although_the_command_exits_before_leasehold_gets_the_sign
             kill(guardian, Signal::SIGTERM).unwrap();
         }
         kill(command, Signal::SIGTERM).unwrap();
+        if begins_with_witness {
+            until("the guardian is gone", async || kill(guardian, None).is_err()).await;
+            running.signal(Signal::SIGTERM);
+        }
         assert_ends(running.end(), 143, "was stopped by SIGTERM");
         assert_eq!(ran(&gated.world, "run job --once-for k echo again").out, "again\n");
+    }
+}
+
+/// `pkill cat` anywhere on the host does that.
+#[tokio::test]
+async fn a_signal_to_the_witness_alone_does_not_repeat_finished_work() {
+    for limit in [&[][..], &["--at-most", "10s", "--grace", "3s"]] {
+        let mut gated = Gated::new();
+        let script = "echo in > steps; until [ -e go ]; do sleep 0.02; done";
+        let running = gated.world.run(&[&["job", "--once-for", "k"], limit].concat(), script);
+        assert_eq!(gated.steps.line(), "in");
+        let guardian = children(running.pid())[0];
+        until("the witness runs", async || children(guardian).len() == 2).await;
+        let witness = children(guardian)[1];
+        kill(witness, Signal::SIGTERM).unwrap();
+        until("the witness is gone", async || kill(witness, None).is_err()).await;
+        fs::write(gated.world.path("go"), "").unwrap();
+        assert_eq!(running.end().code(), 0);
+        assert_ends(ran(&gated.world, "run job --once-for k false"), 0, "was already run");
     }
 }
 
