@@ -183,9 +183,11 @@ def _refreshing(
     loaded = dict.fromkeys([*columns, *(each.key for each in eager)], next(progress.numbers))
     # A refresh that the application has asked for is left to SQLAlchemy.
     is_explicit = context.refresh_state is not None or context.populate_existing or mapper.always_refresh
+    # The row of a concrete subclass can have the key of another object. That class's own function follows it.
+    is_mixed = any(each.concrete for each in mapper.self_and_descendants if each is not mapper)
 
     def load_anew(row: Any) -> Any:
-        if (instance := load(row)) is not None:
+        if (instance := load(row)) is not None and (not is_mixed or type(instance) is mapper.class_):
             notes = vars(instance_state(instance))
             notes[_LOADED] = notes[_LOADED] | loaded if _LOADED in notes else loaded
             for key in loaded.keys() & notes[REPLACED] if REPLACED in notes else ():
@@ -198,6 +200,8 @@ def _refreshing(
             return load_anew(row)
         if not _may_refresh(state := instance_state(known)) or state.runid == context.runid:
             return load(row)
+        if is_mixed and (instance := load(row)) is not known:
+            return instance
         outdated = _refresh(state, {key: get(row) for key, get in columns.items()}, under, context)
         outdated += [
             each

@@ -8,6 +8,7 @@ import pytest
 import sqlalchemy as sa
 from databases import engine, for_sqlalchemy, sql
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.ext.declarative import ConcreteBase
 from sqlalchemy.ext.mutable import MutableDict
 from sqlalchemy.orm import (
     Session,
@@ -239,3 +240,34 @@ async def test_async_code_gets_no_hidden_query(database: str, shop: Any, name: s
             await session.get(shop.Seat, 1)
             await session.scalar(users)
             assert (seat.holder, user.seats) == (user, [seat])
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_concrete_classes_with_one_key_keep_their_own_rows(
+    database: str, name: str, locks: lh.Client, is_changed: bool
+) -> None:
+    base = declarative_base()
+
+    class Clerk(ConcreteBase, base):
+        __tablename__ = name
+        id, pay = sa.Column(sa.Integer, primary_key=True), sa.Column(sa.Integer)
+        __mapper_args__ = {"polymorphic_identity": "clerk", "concrete": True}  # noqa: RUF012
+
+    class Chief(Clerk):
+        __tablename__ = f"{name}c"
+        id, pay = sa.Column(sa.Integer, primary_key=True), sa.Column(sa.Integer)
+        __mapper_args__ = {"polymorphic_identity": "chief", "concrete": True}  # noqa: RUF012
+
+    base.metadata.create_all(bind := engine(database))
+    sql(database, f"INSERT INTO {name} VALUES (1, 10)", f"INSERT INTO {name}c VALUES (1, 50), (2, 70)")
+    base.registry.configure()
+    with Session(bind, autoflush=False) as session:
+        query = session.query(Clerk).order_by(Clerk.pay.desc())
+        staff = query.all()
+        sql(database, f"UPDATE {name} SET pay = 11", f"UPDATE {name}c SET pay = pay + 1")
+        with locks.mutex("m").lock():
+            if is_changed:
+                staff[0].pay += 5
+            assert [each.pay for each in query][1:] == [51, 11]
+            with pytest.raises(StaleDataError) if is_changed else nullcontext():
+                session.flush()
