@@ -43,6 +43,12 @@ def autocommits(connection: Any) -> bool | None:
         return None
 
 
+def is_unbuffered(driver: object) -> bool:
+    """Whether the cursors of a connection to MySQL leave their rows on the server until they are fetched."""
+    classes = getattr(getattr(driver, "cursorclass", None), "__mro__", ())
+    return any(each.__name__ in ("SSCursor", "CursorUseResultMixIn") for each in classes)
+
+
 def sql_text(statement: Any, driver: object) -> str:
     if type(statement) is str:
         return statement

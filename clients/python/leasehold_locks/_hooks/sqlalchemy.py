@@ -152,6 +152,9 @@ class _Link(link.Link):
         return snapshot
 
     def ask(self, query: str) -> list[Any]:
+        # A listener of `begin` may send SET TRANSACTION, which must precede every query.
+        if self.handle._transaction is None and getattr(self.handle, "_is_future", True):
+            self.handle._autobegin()
         return link.run(query, self.handle.connection)
 
 

@@ -1,7 +1,7 @@
 """Follows one statement of the application."""
 
 import re
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from contextlib import nullcontext
 
 from .. import _checks, _contexts
@@ -13,6 +13,12 @@ from .transaction import FENCE, STATE, Transaction
 
 _MYSQL_DEADLOCK = 1213
 _PLAIN_INSERT = re.compile(r"\s*INSERT\b(?!.*\b(?:SELECT|UPDATE)\b)", re.I | re.S)
+# It skips strings and comments, and captures a word, a qualified or quoted name, or a sign.
+_TOKEN = re.compile(
+    r"""'[^']*'|--[^\n]*|/\*.*?\*/|([\w$]++(?![.\[])|(?:[\w$.]|"[^"]*"|`[^`]*`|\[[^]]*])+|[(),])""", re.S
+)
+_BEFORE_TABLES = {"from", "join", "straight_join", "update", "into", "using", "table", "truncate", "copy"}
+_AFTER_TABLES = {"select", "where", "set", "values", "returning", "group", "order"}
 
 
 @_contexts.block
@@ -46,7 +52,7 @@ def following(link: Link, sql: str) -> Generator[None]:
     is_doubtful = is_open and not writes
     reads_table = is_doubtful and all(each.reads_table for each in changes)
     try:
-        with doubt.following(link, under, reads_table=reads_table) if is_doubtful else nullcontext():
+        with doubt.following(link, sql, under, reads_table=reads_table) if is_doubtful else nullcontext():
             yield
     except Exception as error:
         if transaction := vars(link.handle).get(STATE):
@@ -87,6 +93,22 @@ def _note_failure(transaction: Transaction, cause: BaseException) -> None:
     transaction.is_aborted |= bool(getattr(cause.__cause__, "severity", None))
 
 
+def _tables(sql: str) -> Iterator[str]:
+    """Yields the words that stand where a table's name can."""
+    # For each open parenthesis, whether the text is in a list of tables.
+    is_in_list, is_table = [False], False
+    for token in filter(None, _TOKEN.findall(sql.lower())):
+        if is_table:
+            yield from re.findall(r"[\w$]+", token)
+        if token == "(":
+            is_in_list.append(is_table)
+        elif token == ")" and len(is_in_list) > 1:
+            is_in_list.pop()
+        elif token in _BEFORE_TABLES or token in _AFTER_TABLES:
+            is_in_list[-1] = token in _BEFORE_TABLES
+        is_table = token in _BEFORE_TABLES or (is_in_list[-1] and token in ("(", ",", "only", "ignore"))
+
+
 def _refuse_old_rows(link: Link, sql: str, statements: list[Statement], work: Work) -> None:
     """Refuses a statement that would not see the writes of the transaction that has lent its lock."""
     if not any(each.reads_table or each.verb in ("write", "doubt") for each in statements):
@@ -95,7 +117,7 @@ def _refuse_old_rows(link: Link, sql: str, statements: list[Statement], work: Wo
     if not tables or _PLAIN_INSERT.match(sql):
         return
     # The lock's own owner may go on to other tables, for example in a session for an audit log.
-    if work.is_borrowed or not tables.isdisjoint(re.findall(r"[\w$]+", sql.lower())):
+    if work.is_borrowed or not tables.isdisjoint(_tables(sql)):
         raise RuntimeError(
             f"another transaction of this caller keeps the lock `{work.name}` and has not committed, so this "
             "statement would get old rows; use that transaction's session, commit it first, or pass "

@@ -10,6 +10,9 @@ import pytest
 from databases import django_alias, engine, kind, sql
 from django.db import connections
 from django.db.transaction import atomic
+from pymysql.constants.CLIENT import MULTI_STATEMENTS
+from pymysql.cursors import SSCursor
+from sqlalchemy import event
 from sqlalchemy.ext.asyncio import create_async_engine
 from support import in_loop
 
@@ -175,3 +178,49 @@ def test_a_statement_does_no_more_work_for_more_kept_locks(begin: Any, table: st
                 transaction.execute(f"INSERT INTO {table} VALUES (1)")
             sys.setprofile(None)
     assert 0 < calls[199] < 1.5 * calls[20]
+
+
+@on_postgres
+def test_no_snapshot_is_taken_before_the_tables_are_locked(
+    database: str, table: str, locks: lh.Client
+) -> None:
+    @locks.exclusive("job", record=True)
+    def job() -> Any:
+        connection.exec_driver_sql(f"LOCK TABLE {table} IN ACCESS SHARE MODE")
+        sql(database, f"UPDATE {table} SET n = 1")
+        return connection.exec_driver_sql(f"SELECT n FROM {table}").scalar()
+
+    with engine(database, isolation_level="REPEATABLE READ").connect() as connection, connection.begin():
+        assert job() == 1
+        assert locks.history("job")[0].end == "succeeded"
+
+
+@on_postgres
+def test_a_listener_of_begin_precedes_the_question(database: str, locks: lh.Client) -> None:
+    statement = "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE"
+    event.listen(bind := engine(database), "begin", lambda connection: connection.exec_driver_sql(statement))
+    with bind.connect() as connection:
+        assert locks.exclusive("job", record=True)(connection.exec_driver_sql)("SELECT sqrt(4)").scalar() == 2
+    assert locks.history("job")[0].end == "succeeded"
+
+
+@pytest.mark.parametrize("database", ["mysql"], indirect=True)
+@pytest.mark.parametrize("way", ["unbuffered", "found rows", "several results"])
+def test_no_question_replaces_a_result(database: str, table: str, locks: lh.Client, way: str) -> None:
+    options = {"unbuffered": {"cursorclass": SSCursor}, "several results": {"client_flag": MULTI_STATEMENTS}}
+
+    @locks.exclusive("job", record=True)
+    def job(cursor: Any) -> Any:
+        if way == "found rows":
+            cursor.execute(f"SELECT SQL_CALC_FOUND_ROWS soundex('a') FROM {table} LIMIT 0")
+            cursor.execute("SELECT found_rows()")
+        elif way == "several results":
+            cursor.execute(f"SELECT soundex('a') FROM {table}; SELECT 1")
+            cursor.nextset()
+        else:
+            cursor.execute(f"SELECT n + 1, soundex('a') FROM {table}")
+        return [row[0] for row in cursor.fetchall()]
+
+    alias = django_alias(database, OPTIONS=options.get(way, {}))
+    with closing(connections[alias]) as connection, atomic(alias), connection.cursor() as cursor:
+        assert job(cursor) == [1]
