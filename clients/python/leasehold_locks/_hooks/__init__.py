@@ -15,8 +15,7 @@ _HOOKS = {
     _DJANGO: django.install,
     "sqlalchemy.engine": sqlalchemy.install,
     "sqlalchemy.orm": sessions.install,
-    "starlette.concurrency": thread_pool.install,
-    "starlette.responses": thread_pool.install_streams,
+    "starlette.responses": thread_pool.install,
 }
 # Whether each module is hooked. After a purge of `sys.modules`, its name can stand for other classes.
 _installed: dict[object, list[bool]] = {}

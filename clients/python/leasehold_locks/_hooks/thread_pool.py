@@ -11,9 +11,15 @@ from typing import Any
 from .. import _tasks
 from .._transactions import progress
 from .._transactions.tracker import sender, streams, this_task
+from .._transactions.transaction import keeping
 
 
 def install() -> None:
+    _wrap_calls()
+    _wrap_streams()
+
+
+def _wrap_calls() -> None:
     from anyio import CapacityLimiter, to_thread
     from anyio.lowlevel import RunVar
 
@@ -22,10 +28,10 @@ def install() -> None:
 
     def choose_limiter() -> CapacityLimiter | None:
         """All of the pool's threads may be waiting for a lock that this task has, so it must not need one."""
-        under = progress.current()
-        if any(work.transactions for work in under):
+        # A task makes one call at a time, but it can start any number of tasks that inherit its context.
+        if keeping([this_task()]):
             return CapacityLimiter(1)
-        if not any(work.protects for work in under):
+        if not any(work.protects or work.transactions for work in progress.current()):
             return None
         if (limiter := of_holders.get(None)) is None:
             of_holders.set(
@@ -59,7 +65,7 @@ def install() -> None:
     vars(to_thread)["run_sync"] = run_for_task
 
 
-def install_streams() -> None:
+def _wrap_streams() -> None:
     """Starlette may stream a response from another task, while that of the request waits for it."""
     from starlette.responses import StreamingResponse
 

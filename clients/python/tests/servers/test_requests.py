@@ -1,7 +1,8 @@
 """The calls that a FastAPI request makes in the thread pool share its locks."""
 
 import asyncio
-from threading import Event
+from contextlib import nullcontext
+from threading import Event, get_ident
 from typing import Any
 
 import httpx
@@ -121,3 +122,39 @@ async def test_a_keeper_gets_a_thread_and_the_waiters_get_no_more(
     )
     is_full.set()
     assert max(response.json()["waiters"] for response in await requests) <= 3
+
+
+@pytest.mark.parametrize(
+    ("statement", "is_refused"),
+    [
+        ("UPDATE {0}log SET n = 1, {0} = {0} + 1", False),
+        ("SELECT n, {0}, 'FROM {0}' FROM {0}log ORDER BY n, {0} -- FROM {0}", False),
+        ("INSERT INTO {0}log (n, {0}) VALUES (1, 1) ON CONFLICT (n) DO UPDATE SET n = 1, {0} = 2", False),
+        ('SELECT 1 FROM (SELECT n FROM {0}log WHERE n > 0) AS a, public."{0}"', True),
+        ("SELECT 1 FROM {0}log a JOIN ({0} b JOIN {0}log c ON true) ON true", True),
+        ("UPDATE {0}log SET n = (SELECT max(n) FROM ONLY {0})", True),
+    ],
+)
+def test_a_column_or_a_text_with_the_name_of_a_written_table_is_no_table(
+    database: str, table: str, locks: lh.Client, statement: str, is_refused: bool
+) -> None:
+    sql(database, f"CREATE TABLE {table}log (n int PRIMARY KEY, {table} int)")
+    with Session(engine(database)) as session, Session(engine(database)) as other:
+        with locks.mutex("m").lock():
+            session.execute(text(f"UPDATE {table} SET n = 1"))
+        outcome = pytest.raises(RuntimeError, match="would get old rows") if is_refused else nullcontext()
+        with locks.mutex("m").lock(), outcome:
+            other.execute(text(statement.format(table)))
+
+
+@in_loop
+async def test_the_tasks_that_a_keeper_starts_share_a_limit(
+    database: str, table: str, locks: lh.Client
+) -> None:
+    to_thread.current_default_thread_limiter().total_tokens = 1
+    threads = set()
+    with Session(engine(database)) as session:
+        async with locks.aio.mutex("m").lock():
+            session.execute(text(f"UPDATE {table} SET n = 1"))
+            await asyncio.gather(*(to_thread.run_sync(lambda: threads.add(get_ident())) for _ in range(20)))
+    assert len(threads) == 1
