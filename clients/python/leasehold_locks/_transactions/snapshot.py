@@ -4,6 +4,7 @@ Under REPEATABLE READ, the first plain read fixes what the transaction sees. Unl
 lets it overwrite newer rows.
 """
 
+import re
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -13,7 +14,10 @@ from .link import Link
 from .progress import Work
 
 _UNREAD_MAX = 100
-_LEVEL = "SHOW SESSION VARIABLES WHERE Variable_name IN ('transaction_isolation', 'tx_isolation')"
+_LEVEL = (
+    "SHOW SESSION VARIABLES WHERE Variable_name IN ('transaction_isolation', 'tx_isolation', 'autocommit')"
+)
+_IMPLICIT_COMMIT = re.compile(r"\s*(?:CREATE|DROP|ALTER|RENAME|TRUNCATE)\s(?![\w\s]*\bTEMPORARY\b)", re.I)
 
 
 class Snapshot:
@@ -29,13 +33,15 @@ class Snapshot:
     def __init__(self, *, has_missed_statements: bool) -> None:
         self.restart()
         if has_missed_statements:
-            self._taken, self._is_plain = 0, False
+            self._taken, self._is_plain, self._may_have_begun = 0, False, True
 
     def restart(self) -> None:
         self._taken = None
         # Whether the transaction has nothing that a commit would store or free.
         self._is_plain = True
         self._is_repeatable: bool | None = None
+        # Whether a statement may have begun it, which suspends the connection's autocommit.
+        self._may_have_begun = False
         self._savepoints: list[str] = []
         self._unread: list[tuple[str, bool, int]] = []
         # The locks whose blocks have read from a snapshot that is older than they are.
@@ -88,8 +94,11 @@ class Snapshot:
                     is_checked = link.flushed is not None and sql.startswith("UPDATE")
                     self._refuse(() if is_checked else under if link.flushed is None else link.flushed)
                 self._is_plain = False
+                self._may_have_begun |= sql.startswith("XA ")
+                if _IMPLICIT_COMMIT.match(sql):
+                    self._taken = None
             case "begin":
-                self._is_plain = False
+                self._is_plain, self._may_have_begun = False, True
                 if "SNAPSHOT" in sql.upper():
                     self._taken = time
                 if statement.is_current:
@@ -109,7 +118,11 @@ class Snapshot:
         if not (later := [work for work in under if work.protects and work.granted > taken]):
             return
         if self._is_repeatable is None:
-            self._is_repeatable = any(row[1] == "REPEATABLE-READ" for row in link.ask(_LEVEL) or ())
+            settings = {row[0]: row[1] for row in link.ask(_LEVEL) or ()}
+            if settings.get("autocommit") == "ON" and not (self._may_have_begun or self.is_exposed):
+                self._taken = None
+                return
+            self._is_repeatable = "REPEATABLE-READ" in settings.values()
         if not self._is_repeatable:
             return
         if self._is_plain and not self._savepoints and not self.is_exposed:

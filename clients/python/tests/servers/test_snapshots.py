@@ -1,5 +1,6 @@
 """A block does not use the snapshot that MySQL has taken before its lock."""
 
+from contextlib import nullcontext
 from functools import partial
 from typing import Any
 
@@ -131,3 +132,30 @@ def test_a_cart_may_update_objects_item_by_item(database: str, name: str, locks:
             with refused() if way == "insert" else pytest.raises(StaleDataError):
                 session.commit()
     assert sum(sql(database, f"SELECT sold FROM {name}")) == {"update": 2, "overwrite": 1, "insert": 0}[way]
+
+
+@pytest.mark.parametrize("has_begun", [False, True])
+def test_the_drivers_autocommit_leaves_no_snapshot(
+    database: str, table: str, log: str, locks: lh.Client, has_begun: bool
+) -> None:
+    with in_sqlalchemy(engine(database, connect_args={"autocommit": True})) as transaction:
+        transaction.execute("BEGIN" if has_begun else "SELECT 1")
+        transaction.execute(f"INSERT INTO {log} VALUES (1)")
+        transaction.execute(f"SELECT n FROM {table}")
+        sql(database, f"UPDATE {table} SET n = 5")
+        with refused() if has_begun else nullcontext(), locks.mutex("m").lock():
+            transaction.count(table)
+    assert sql(database, f"SELECT n FROM {table}") == [5 if has_begun else 6]
+
+
+@pytest.mark.parametrize("kind", ["TABLE", "TEMPORARY TABLE"])
+def test_an_implicit_commit_ends_the_snapshot(
+    begin: Any, database: str, table: str, locks: lh.Client, kind: str
+) -> None:
+    with begin() as transaction:
+        transaction.execute(f"SELECT n FROM {table}")
+        sql(database, f"UPDATE {table} SET n = 5")
+        with nullcontext() if kind == "TABLE" else refused(), locks.mutex("m").lock():
+            transaction.execute(f"CREATE {kind} {table}new (n int)")
+            transaction.count(table)
+    assert sql(database, f"SELECT n FROM {table}") == [6 if kind == "TABLE" else 5]
