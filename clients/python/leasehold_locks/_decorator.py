@@ -178,7 +178,7 @@ class _Locked:
     def __init__(self, options: Exclusive, function: Callable[..., Any]) -> None:
         import inspect
 
-        from ._template import KeyTemplate, NameTemplate
+        from ._template import NameTemplate, Template
 
         self._options, self._function, self._place = options, function, f"@exclusive({options._name!r})"
         _checks.decorator_order(function, self._place)
@@ -190,7 +190,7 @@ class _Locked:
             signature = inspect.signature(function)
         client, schedule = options._client._native, options._schedule
         self._name = NameTemplate(options._name, signature)
-        self._key = None if schedule.key is None else KeyTemplate(schedule.key, signature)
+        self._key = None if schedule.key is None else Template(schedule.key, signature)
         self.description = _describe(function)
         if schedule.is_scheduled:
             engine = client if callable(client.url) or client.url.startswith("memory") else client.url
@@ -202,7 +202,7 @@ class _Locked:
         options, client, schedule = self._options, self._options._client, self._options._schedule
         stops = Stops(schedule.finishes_on_stop, client._finishes(), task) if schedule.is_job else None
         names = [_arguments.name(self._name.render(args, kwargs))]
-        key = None if self._key is None else _arguments.text("once_for", self._key.render(args, kwargs))
+        key = None if self._key is None else _arguments.text("once_for", self._key.render_key(args, kwargs))
         kind = schedule.kind(key, bool(stops and stops.finishes))
         skips = self.description if options._on_busy == "skip" else None
         rest = options._terms, options._timeout, options._on_busy, Lease, options._ends_with_block

@@ -41,12 +41,32 @@ class Template(Formatter):
 
     def render(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
         """Fills in the arguments of one call. It raises `TypeError` if the function would not accept them."""
+        return self.vformat(self._text, (), self._bind(args, kwargs))
+
+    def render_key(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> str:
+        """Renders a job's key. It refuses values that would give different work the same key."""
+        values = self._bind(args, kwargs)
+        fields = [field for _, field, _, _ in self.parse(self._text) if field is not None]
+        parts = [part for field in fields for part in _parts(self.get_field(field, (), values)[0])]
+        if parts and all(part is None for part in parts):
+            raise TypeError(
+                f"every field of the key {self._text!r} is None, so all such calls would count as the same "
+                "work; pass a value that identifies the work"
+            )
+        if arrays := [type(part).__name__ for part in parts if _is_array(part)]:
+            raise TypeError(
+                f"a {arrays[0]} in the key {self._text!r} may be abbreviated in its text, so different work "
+                "could get the same key; pass a hash of its content"
+            )
+        return self.vformat(self._text, (), values)
+
+    def _bind(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
         bound = self._signature.bind(*args, **kwargs)
         bound.apply_defaults()
         values = {**(bound.arguments[self._keywords] if self._keywords else {}), **bound.arguments}
         if missing := self._fields - values.keys():
             raise TypeError(f"{self._text!r} needs the keyword argument {min(missing)!r}; pass it")
-        return self.vformat(self._text, (), values)
+        return values
 
     def get_field(self, field_name: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Any:
         """Refuses a value whose text differs between processes, which would then not exclude each other."""
@@ -89,7 +109,7 @@ class NameTemplate(Template):
     """The template of a lock's name, which also checks for collections among its values.
 
     A name that contains a collection looks as if it locked each item, but it is one lock. A job's key cannot
-    be misread in that way, so `KeyTemplate` has no such check.
+    be misread in that way, so `render_key` has no such check.
     """
 
     def _check(self, value: object, text: str) -> str:
@@ -98,29 +118,9 @@ class NameTemplate(Template):
         return text
 
 
-class KeyTemplate(Template):
-    """The template of a job's key. It refuses values that would give different work the same key."""
-
-    def vformat(self, format_string: str, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str:
-        fields = [field for _, field, _, _ in self.parse(format_string) if field is not None]
-        values = [self.get_field(field, args, kwargs)[0] for field in fields]
-        parts = [part for value in values for part in _parts(value)]
-        if parts and all(part is None for part in parts):
-            raise TypeError(
-                f"every field of the key {self._text!r} is None, so all such calls would count as the same "
-                "work; pass a value that identifies the work"
-            )
-        if arrays := [type(part).__name__ for part in parts if _is_array(part)]:
-            raise TypeError(
-                f"a {arrays[0]} in the key {self._text!r} may be abbreviated in its text, so different work "
-                "could get the same key; pass a hash of its content"
-            )
-        return super().vformat(format_string, args, kwargs)
-
-
 def _parts(value: object) -> Iterator[object]:
-    """Yields the value, or the values in it if it is a built-in container."""
-    if isinstance(value, tuple | list | dict):
+    """Yields the value, or the values in it if it is a built-in container that has any."""
+    if isinstance(value, tuple | list | dict) and value:
         for item in value.items() if isinstance(value, dict) else value:
             yield from _parts(item)
     else:

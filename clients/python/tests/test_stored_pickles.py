@@ -10,6 +10,7 @@ import pickle
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
+from textwrap import dedent
 from typing import Any
 
 import pytest
@@ -78,21 +79,30 @@ def test_a_mutex_keeps_reentry_and_its_minimum_hold(other: lh.Client) -> None:
     assert not is_free(other.mutex("kept"))
 
 
+def read_as_older_worker(name: str, data: bytes) -> Any:
+    """Loads a pickle that may name only the classes of the stored one."""
+
+    class Recorder:
+        def __init__(self, *_: object) -> None: ...
+
+    class Reader(pickle.Unpickler):
+        def find_class(self, module: str, cls: str) -> Any:
+            assert cls.encode() in base64.b64decode(STORED[name]), f"{module}.{cls} is new"
+            return Recorder if module.startswith("leasehold") else super().find_class(module, cls)
+
+    return Reader(io.BytesIO(data)).load()
+
+
 @pytest.mark.parametrize("name", ["Mutex", "aio.Pool", "Election", "exclusive"])
 def test_options_are_pickled_without_a_class_that_older_workers_lack(name: str) -> None:
-    def terms(data: bytes) -> Any:
-        class Recorder:
-            def __init__(self, *_: object) -> None: ...
+    stored = read_as_older_worker(name, base64.b64decode(STORED[name]))
+    assert read_as_older_worker(name, pickle.dumps(load(name)))._terms == stored._terms
 
-        class Reader(pickle.Unpickler):
-            def find_class(self, module: str, name: str) -> type:
-                assert name.encode() in stored, f"{module}.{name} is new"
-                return Recorder
 
-        return Reader(io.BytesIO(data)).load()._terms
-
-    stored = base64.b64decode(STORED[name])
-    assert terms(pickle.dumps(load(name))) == terms(stored)
+def test_so_is_a_job_with_a_key(other: lh.Client) -> None:
+    [cell] = other.exclusive("dedent/{text}", once_for="{text}")(dedent).__closure__
+    locked = read_as_older_worker("closure of a decorated function", pickle.dumps(cell.cell_contents))
+    assert locked._key._text == "{text}"
 
 
 def test_a_lock_keeps_its_mutex(other: lh.Client) -> None:

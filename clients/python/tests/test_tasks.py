@@ -75,6 +75,7 @@ def test_a_key_needs_a_value_that_identifies_the_work(locks: lh.Client) -> None:
     for a in "None", "[0 ... 9]", Array(0), 0, False, (), (None, 1), [1, 2]:
         assert call("{a}", a) == "ran"
     assert call("{a}/{b}", 1) == call("constant", None) == call("{a.ndim}", Array(1)) == "ran"
+    assert call("{a}/{b}", []) == call("{a}/{b}", {}) == "ran"
 
 
 def test_a_holders_text_forms_no_command_of_a_ci_system(locks: lh.Client, url: str) -> None:
