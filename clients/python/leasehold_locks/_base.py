@@ -253,8 +253,17 @@ class Handle(WithOptions):
         reservation: int | str | None = None,
     ) -> _native.Request:
         seconds = _arguments.seconds("timeout", timeout)
-        arguments = self._terms, seconds, on_busy, guard_class, self._ends_with_block
-        return _request.create(self._client, kind, self._names, *arguments, reservation=reservation)
+        return _request.create(
+            self._client,
+            kind,
+            self._names,
+            self._terms,
+            seconds,
+            on_busy,
+            guard_class,
+            self._ends_with_block,
+            reservation=reservation,
+        )
 
     def _locked(self, kind: tuple[Any, ...]) -> _native.Call:
         return _native.Request(self._client, kind, self._names, self._terms, None, "none", object).locked()

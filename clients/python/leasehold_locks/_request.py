@@ -23,7 +23,7 @@ def create(
     reservation: int | str | None = None,
 ) -> _native.Request:
     _green.refuse_eventlet(waits=timeout != 0)
-    tracker = Tracker(client, kind[0], names[0], protects=not ends_with_block, is_for_block=on_busy != "none")
+    tracker = Tracker(client, kind[0], names[0], not ends_with_block, on_busy != "none")
     tracker.refusal = _hooks.install()
     if terms.reentrant:
         tracker.check_generators(place)

@@ -43,7 +43,7 @@ class Tracker:
     refusal: str | None = None
 
     def __init__(
-        self, client: _native.Client, kind: str, name: str, *, protects: bool, is_for_block: bool
+        self, client: _native.Client, kind: str, name: str, protects: bool, is_for_block: bool
     ) -> None:
         self._client, self._kind, self.name, self._is_for_block = client, kind, name, is_for_block
         self._protects = protects and kind != "permits"
@@ -65,7 +65,10 @@ class Tracker:
 
     def granted(self, guard: Any) -> None:
         _closing.note(self._client, guard, is_for_block=self._is_for_block)
-        guard._work, *_ = [self._enter(*each) for each in guard._hold.acquisitions()]
+        first, *others = guard._hold.acquisitions()
+        guard._work = self._enter(*first)
+        for each in others:
+            self._enter(*each)
 
     def _enter(self, acquisition: _native.Acquisition, is_new: bool, is_lent: bool) -> Work:
         work = None if is_new else self._find(acquisition.serial)
