@@ -267,9 +267,11 @@ async fn postgres_pause() {
 
 #[tokio::test]
 async fn mysql_pause_on_mariadb() {
-    let server = MariaDb::builder().flavour(Flavour::MariaDb).fake_clock().start().unwrap();
-    server.run(&read("mariadb-pause/dump.sql")).unwrap();
-    pause::assert_pause_continues(&server, &server.url(), "mariadb-pause").await;
+    for directory in ["mariadb-pause", "mariadb-failover"] {
+        let server = MariaDb::builder().flavour(Flavour::MariaDb).fake_clock().start().unwrap();
+        server.run(&read(&format!("{directory}/dump.sql"))).unwrap();
+        pause::assert_pause_continues(&server, &server.url(), directory).await;
+    }
 }
 
 #[tokio::test]

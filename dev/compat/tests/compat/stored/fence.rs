@@ -137,6 +137,22 @@ async fn file_marks() {
     .await;
 }
 
+/// Writers with the tokens 34 and 12/34 were killed before they had published these drafts.
+#[test]
+fn file_drafts_stay_until_their_writer_is_stale() {
+    let directory = copy("fence/drafts");
+    for (file, who, stays) in [
+        ("stock-1", "exclusive:34:inventory/1", true),
+        ("stock-1", "exclusive:35:inventory/1", false),
+        ("stock-4", "exclusive:13/34:warehouse/eu", true),
+        ("stock-4", "exclusive:20:warehouse", false),
+    ] {
+        let fence = file::Fence::beside(directory.path().join(file)).unwrap();
+        fence.enter(who.parse::<Sequencer>().unwrap()).unwrap();
+        assert_eq!(directory.path().join(format!(".{file}.stage")).exists(), stays, "{who}");
+    }
+}
+
 #[tokio::test]
 async fn object_marks() {
     let directory = copy("fence/object");

@@ -41,10 +41,20 @@ fn entries(directory: &str) -> Vec<(String, String)> {
 /// A temporary copy of the files in a fixture directory.
 fn copy(directory: &str) -> TempDir {
     let copy = scratch().unwrap();
-    for file in fs::read_dir(path(directory)).unwrap().map(Result::unwrap) {
-        fs::write(copy.path().join(file.file_name()), fs::read(file.path()).unwrap()).unwrap();
-    }
+    copy_into(&path(directory), copy.path());
     copy
+}
+
+fn copy_into(from: &Path, to: &Path) {
+    for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() {
+            fs::create_dir(&to).unwrap();
+            copy_into(&from, &to);
+        } else {
+            fs::write(to, fs::read(from).unwrap()).unwrap();
+        }
+    }
 }
 
 /// Runs a fixture that has one Redis command per line, with percent-encoded words.

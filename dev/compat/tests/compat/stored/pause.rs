@@ -1,4 +1,4 @@
-//! The pauses that the releases stored one second before [`WALL_CLOCK`]: after the loss of lock tables, and after a restart of Redis.
+//! The pauses that the releases stored one second before [`WALL_CLOCK`]: after the loss of lock tables, a failover, and a restart of Redis.
 
 use leasehold::IfFree;
 use leasehold_testkit::Server;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use leasehold::sqlite::{self, Sqlite};
-use leasehold::{Engine, Env, IfFree, Token};
+use leasehold::{Engine, Env, ErrorKind, IfFree, Token};
 use leasehold_server::{Config, Server};
 use leasehold_testkit::TempDir;
 use leasehold_testkit::dynamodb::DynamoDb;
@@ -103,4 +103,22 @@ async fn a_stored_reservation_can_be_extended_and_ended_by_its_principal() {
     mutex.extend_reservation(token, Duration::from_secs(300)).await.unwrap();
     assert!(mutex.end_reservation(token).await.unwrap());
     assert!(mutex.try_lock().await.unwrap().token() > token);
+}
+
+/// `job 7` has three reservations, of which two have a worker with an inner run. `job 8` waits for the member `a`.
+#[tokio::test]
+async fn owner_ids_keep_their_principal_and_their_helper_mutexes() {
+    let (directory, tokens) = (copy("service-owner-ids"), copy("service"));
+    let address = serve(Arc::new(open(&directory, BOOT_ID).await), &tokens).await;
+    let client = leasehold::connect(&format!("leasehold://{address}?token={SHOP}")).await.unwrap();
+    for name in ["shop/staging", "shop/seats"] {
+        let reservation = client.mutex(name).unwrap().reservation("job 7").unwrap();
+        let found = reservation.find().await.unwrap().unwrap();
+        assert_eq!(found.work_inside(Duration::ZERO).await.unwrap_err().kind(), ErrorKind::Busy, "{name}");
+    }
+    let racks = client.pool("shop/racks", ["a", "b"]).unwrap();
+    for (id, member) in [("job 7", Some("a")), ("job 8", None), ("job 9", Some("b"))] {
+        let reserved = racks.reservation(id).unwrap().reserve(Duration::from_secs(60)).await.unwrap();
+        assert_eq!(reserved.and_then(|reserved| reserved.member).as_deref(), member, "{id}");
+    }
 }
