@@ -5,13 +5,17 @@ use std::borrow::Cow;
 
 /// Whether the character is a control, a line separator or a change of direction.
 pub fn is_special(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    c.is_control() || is_direction_mark(c) || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
-/// Escapes only the [special](is_special) characters, for a value that a script reads from a line.
+/// Whether the character only acts as an invisible letter of one direction. Ordinary Arabic and Hebrew text has these.
+fn is_direction_mark(c: char) -> bool {
+    matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}')
+}
+
+/// Escapes only the [special](is_special) characters other than direction marks, for a value that a script reads from a line.
 pub fn field(text: &str) -> Cow<'_, str> {
-    escaped(text, |_, c| is_special(c))
+    escaped(text, |_, c| is_special(c) && !is_direction_mark(c))
 }
 
 /// Escapes the [special](is_special) characters and the commands of CI systems, for a part of a message or a table's cell.
@@ -68,6 +72,7 @@ mod tests {
         }
         assert_eq!(message("a\n\t::error::x\r"), "a\n\t\\::error::x\\r");
         assert_eq!(field("::a::##[b]\t"), r"::a::##[b]\t");
+        assert_eq!(field("a\u{200f}b\u{202e}"), "a\u{200f}b\\u{202e}");
     }
 
     #[test]
