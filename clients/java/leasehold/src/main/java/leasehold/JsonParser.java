@@ -60,7 +60,9 @@ final class JsonParser {
   private @Nullable Object literal() {
     int start = position;
     boolean isWhole = true;
-    for (char c; (c = text.charAt(position)) > ' ' && c != ',' && c != ']' && c != '}'; position++) {
+    for (char c;
+        (c = text.charAt(position)) > ' ' && c != ',' && c != ']' && c != '}';
+        position++) {
       isWhole &= c != '.' && c != 'e';
     }
     return switch (text.charAt(start)) {

@@ -1,5 +1,6 @@
 package leasehold;
 
+import java.lang.reflect.Field;
 import java.sql.Connection;
 import java.sql.DatabaseMetaData;
 import java.sql.ResultSet;
@@ -68,12 +69,28 @@ public final class ServerWrites implements Transaction.Writes {
    */
   private boolean isIdle() throws SQLException {
     try {
-      Connection physical = connection.getMetaData().unwrap(DatabaseMetaData.class).getConnection();
+      Connection physical = physical();
       Object state = physical.getClass().getMethod("getTransactionState").invoke(physical);
       return state.toString().equals("IDLE") && !physical.getAutoCommit();
     } catch (ReflectiveOperationException e) {
       return false;
     }
+  }
+
+  /** Whether a COPY is open. PostgreSQL's driver would let a question wait for its end. */
+  private boolean isCopying() throws SQLException {
+    try {
+      Connection physical = physical();
+      Object executor = physical.getClass().getMethod("getQueryExecutor").invoke(physical);
+      Field copy = executor.getClass().getDeclaredField("lockedFor");
+      return copy.trySetAccessible() && copy.get(executor) != null;
+    } catch (ReflectiveOperationException e) {
+      return false;
+    }
+  }
+
+  private Connection physical() throws SQLException {
+    return connection.getMetaData().unwrap(DatabaseMetaData.class).getConnection();
   }
 
   private boolean canTell() throws SQLException {
@@ -101,6 +118,9 @@ public final class ServerWrites implements Transaction.Writes {
     try (Statement statement = connection.createStatement()) {
       if (dialect().equals("mysql")) {
         return lastColumn(statement.executeQuery(sql));
+      }
+      if (isCopying()) {
+        throw new SQLException("the connection is in the middle of a COPY");
       }
       try {
         // On PostgreSQL an error, such as a timeout, would otherwise abort the transaction.

@@ -32,10 +32,13 @@ import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.params.ParameterizedTest;
 import org.junit.jupiter.params.provider.ValueSource;
+import org.postgresql.PGConnection;
+import org.postgresql.copy.CopyIn;
 import org.springframework.context.ApplicationEventPublisher;
 import org.springframework.dao.DataAccessException;
 import org.springframework.jdbc.core.JdbcTemplate;
 import org.springframework.jdbc.datasource.DataSourceTransactionManager;
+import org.springframework.jdbc.datasource.DataSourceUtils;
 import org.springframework.jdbc.datasource.LazyConnectionDataSourceProxy;
 import org.springframework.orm.jpa.JpaTransactionManager;
 import org.springframework.orm.jpa.LocalContainerEntityManagerFactoryBean;
@@ -183,6 +186,24 @@ class WritesTest {
             assertThat(survives(before, () -> shop.nested(write))).isFalse();
             assertThat(survives(before, () -> jdbc.queryForList("SELECT sell()"))).isFalse();
           }
+        });
+  }
+
+  @Test
+  void aJobBesideARunningCopyDependsOnTheTransaction() throws Exception {
+    withJdbc(
+        "postgres",
+        () -> {
+          Job job = client.job("import").onceFor("1");
+          shop.plain(
+              () -> {
+                var driver = DataSourceUtils.getConnection(pool).unwrap(PGConnection.class);
+                CopyIn copy = driver.getCopyAPI().copyIn("COPY sales FROM STDIN");
+                job.run(guard -> copy.writeToCopy(new byte[] {'1', '\n'}, 0, 2));
+                assertThat(copy.endCopy()).isOne();
+                rollBack();
+              });
+          assertThat(job.history().get(0).end()).contains("failed");
         });
   }
 
