@@ -31,7 +31,7 @@ final class UnknownProperties {
             source.getUnderlyingSource() instanceof SystemEnvironmentPropertySource;
         names.stream()
             .filter(name -> name.getNumberOfElements() > 1)
-            .forEach(name -> check(name, isVariable));
+            .forEach(name -> check(environment, name, isVariable));
       }
     }
   }
@@ -40,7 +40,8 @@ final class UnknownProperties {
    * Of variables, only a misspelt LEASEHOLD_URL counts, because the {@code leasehold} command and
    * Kubernetes set others with the same prefix.
    */
-  private static void check(ConfigurationPropertyName name, boolean isVariable) {
+  private static void check(
+      Environment environment, ConfigurationPropertyName name, boolean isVariable) {
     String prefix = name.getElement(0, Form.UNIFORM);
     List<String> rest =
         IntStream.range(1, name.getNumberOfElements())
@@ -55,6 +56,9 @@ final class UnknownProperties {
     for (String known : isVariable ? List.of("url") : KNOWN) {
       int edits = !isOurs ? 0 : known.length() > 5 ? 2 : 1;
       if (isNear(String.join("", rest), uniform(known), edits)) {
+        if (hasPlaceholder(environment, known, prefix + String.join("", rest))) {
+          return;
+        }
         throw new Checks.Refusal(
             "the property %s is unknown, and would be ignored; write %s.%s, or remove it"
                 .formatted(name, PREFIX, known));
@@ -66,6 +70,22 @@ final class UnknownProperties {
               + name
               + " is unknown and ignored; correct it (leasehold.url sets the engine)");
     }
+  }
+
+  /** Whether a known property reads this name, as in {@code leasehold.url=${LEASEHOLD_URI}}. */
+  private static boolean hasPlaceholder(Environment environment, String known, String name) {
+    for (var source : ConfigurationPropertySources.get(environment)) {
+      var property =
+          source.getConfigurationProperty(ConfigurationPropertyName.of(PREFIX + "." + known));
+      String value = property == null ? "" : property.getValue().toString();
+      if (value
+          .toLowerCase(Locale.ROOT)
+          .replaceAll("[._-]", "")
+          .matches(".*\\$\\{" + name + "[:}].*")) {
+        return true;
+      }
+    }
+    return false;
   }
 
   private static String uniform(String name) {

@@ -130,6 +130,23 @@ class StartTest {
     }
   }
 
+  @Test
+  void aNearMissThatAPlaceholderReadsIsAccepted() {
+    withVariable("LEASEHOLD_URI")
+        .withPropertyValues("unrelated=${LEASEHOLD_URI}")
+        .run(context -> assertThat(context).hasFailed());
+    var variable =
+        new SystemEnvironmentPropertySource(
+            "test-systemEnvironment", Map.of("LEASEHOLD_URI", "memory:"));
+    for (String placeholder : List.of("${LEASEHOLD_URI}", "${leasehold.uri:sqlite:}")) {
+      with(new DriverManagerDataSource())
+          .withInitializer(
+              context -> context.getEnvironment().getPropertySources().addLast(variable))
+          .withPropertyValues("leasehold.url=" + placeholder)
+          .run(context -> assertThat(context).hasNotFailed());
+    }
+  }
+
   private static ApplicationContextRunner inMemory() {
     return with(new DriverManagerDataSource()).withPropertyValues("leasehold.url=memory:");
   }
