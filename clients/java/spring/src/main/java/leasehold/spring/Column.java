@@ -1,5 +1,6 @@
 package leasehold.spring;
 
+import jakarta.persistence.PersistenceException;
 import java.math.BigDecimal;
 import java.math.RoundingMode;
 import java.sql.Timestamp;
@@ -74,7 +75,12 @@ record Column(
   }
 
   private @Nullable Object toStored(@Nullable Object value) {
-    return type instanceof BasicType<?> basic ? basic.convertToRelationalValue(value) : value;
+    try {
+      return type instanceof BasicType<?> basic ? basic.convertToRelationalValue(value) : value;
+    } catch (PersistenceException e) {
+      // A converter may refuse a value that the application never stores, such as null.
+      return value;
+    }
   }
 
   /**

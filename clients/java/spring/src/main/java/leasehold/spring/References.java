@@ -61,8 +61,13 @@ final class References {
     Collection<?> parts = depth < DEPTH_MAX ? partsOf(value) : null;
     if (parts == null) {
       found.add(value);
-    } else {
+      return;
+    }
+    try {
       parts.forEach(part -> unpack(part, depth + 1, found));
+    } catch (RuntimeException e) {
+      // It may wrap a detached lazy collection, or another thread may be changing it.
+      found.add(value);
     }
   }
 

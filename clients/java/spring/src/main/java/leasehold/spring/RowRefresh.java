@@ -1,5 +1,6 @@
 package leasehold.spring;
 
+import java.lang.reflect.Method;
 import java.sql.Blob;
 import java.sql.Clob;
 import java.util.ArrayList;
@@ -11,6 +12,7 @@ import java.util.Objects;
 import org.hibernate.Hibernate;
 import org.hibernate.engine.spi.EntityEntry;
 import org.hibernate.engine.spi.SessionImplementor;
+import org.hibernate.event.service.spi.EventListenerGroup;
 import org.hibernate.event.service.spi.EventListenerRegistry;
 import org.hibernate.event.spi.EventType;
 import org.hibernate.event.spi.PostLoadEvent;
@@ -57,6 +59,10 @@ final class RowRefresh {
   /** Reads the rows of entities of one type, together if their ids allow that. */
   static void readAll(List<RowRefresh> all) {
     RowRefresh first = all.get(0);
+    if (first.hasLoadHook()) {
+      throw new UnsupportedOperationException(
+          "an interceptor or a PreLoad listener may change the values that Hibernate loads");
+    }
     Map<Object, Object[]> found = Map.of();
     if (all.size() > 1 && Rows.hasBasicId(first.persister)) {
       List<Object> ids = all.stream().map(each -> each.entry.getId()).toList();
@@ -67,6 +73,29 @@ final class RowRefresh {
       each.row = each.row == null ? each.read(each.columns) : each.row;
       each.row = each.row == null ? each.readInParts() : each.row;
     }
+  }
+
+  /**
+   * Whether the application may decode a row's values, so that its entity must not get them raw.
+   */
+  private boolean hasLoadHook() {
+    List<Class<?>> hooks = new ArrayList<>();
+    listeners(EventType.PRE_LOAD)
+        .fireEventOnEachListener(hooks, (listener, found) -> found.add(listener.getClass()));
+    for (Method method : rows.session.getInterceptor().getClass().getMethods()) {
+      if (method.getName().equals("onLoad")) {
+        hooks.add(method.getDeclaringClass());
+      }
+    }
+    return hooks.stream().anyMatch(hook -> !hook.getName().startsWith("org.hibernate."));
+  }
+
+  private <T> EventListenerGroup<T> listeners(EventType<T> type) {
+    return persister
+        .getFactory()
+        .getServiceRegistry()
+        .requireService(EventListenerRegistry.class)
+        .getEventListenerGroup(type);
   }
 
   /** Some associations need a join, which hides the whole row if they are null. */
@@ -131,11 +160,7 @@ final class RowRefresh {
     // The entity's @PostLoad methods may derive other fields.
     var event = new PostLoadEvent(session.asEventSource());
     event.setEntity(entity).setId(entry.getId()).setPersister(persister);
-    persister
-        .getFactory()
-        .getServiceRegistry()
-        .requireService(EventListenerRegistry.class)
-        .getEventListenerGroup(EventType.POST_LOAD)
+    listeners(EventType.POST_LOAD)
         .fireEventOnEachListener(event, PostLoadEventListener::onPostLoad);
   }
 

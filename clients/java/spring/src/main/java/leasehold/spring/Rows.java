@@ -2,19 +2,26 @@ package leasehold.spring;
 
 import jakarta.persistence.EntityManager;
 import jakarta.persistence.Tuple;
+import java.sql.Connection;
 import java.sql.SQLException;
+import java.sql.Statement;
 import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HashMap;
 import java.util.IdentityHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.ConcurrentHashMap;
 import org.hibernate.JDBCException;
 import org.hibernate.Session;
 import org.hibernate.SessionBuilder;
 import org.hibernate.SessionFactory;
 import org.hibernate.dialect.MySQLDialect;
+import org.hibernate.dialect.PostgreSQLDialect;
 import org.hibernate.engine.spi.SessionImplementor;
+import org.hibernate.exception.SQLGrammarException;
+import org.hibernate.jdbc.ReturningWork;
 import org.hibernate.persister.entity.EntityPersister;
 import org.hibernate.resource.jdbc.spi.StatementInspector;
 import org.hibernate.type.BasicType;
@@ -31,6 +38,9 @@ import org.springframework.core.NestedExceptionUtils;
  */
 final class Rows {
   private static final int IDS_MAX = 500;
+
+  /** The queries for a refresh that the database has accepted. */
+  private static final Set<String> ACCEPTED = ConcurrentHashMap.newKeySet();
 
   final SessionImplementor session;
   private final Map<EntityPersister, List<Column>> columns = new IdentityHashMap<>();
@@ -121,7 +131,7 @@ final class Rows {
       StatementInspector locking = sql -> sql + " for update";
       builder.statementInspector(locking);
     }
-    return session.doReturningWork(
+    ReturningWork<List<Tuple>> work =
         connection -> {
           try (Session reader = builder.connection(connection).openSession()) {
             // A filter that is on by default would hide a row that exists. The tenant's stays.
@@ -137,7 +147,36 @@ final class Rows {
             boolean isUnsent = String.valueOf(cause.getMessage()).startsWith("Streaming result");
             throw isFromDatabase && !isUnsent ? e : new UnsupportedOperationException(e);
           }
-        });
+        };
+    return session.doReturningWork(
+        isLatest || ACCEPTED.contains(query) ? work : connection -> probe(connection, query, work));
+  }
+
+  /** An entity that only native queries fill may lack its table or a column. */
+  private List<Tuple> probe(Connection connection, String query, ReturningWork<List<Tuple>> work)
+      throws SQLException {
+    boolean abortsOnError =
+        session.getJdbcServices().getDialect() instanceof PostgreSQLDialect
+            && !connection.getAutoCommit();
+    // The connection of an XA transaction refuses JDBC's methods for savepoints.
+    try (Statement statement = connection.createStatement()) {
+      if (abortsOnError) {
+        statement.execute("SAVEPOINT leasehold_probe");
+      }
+      try {
+        List<Tuple> rows = work.execute(connection);
+        if (abortsOnError) {
+          statement.execute("RELEASE leasehold_probe");
+        }
+        ACCEPTED.add(query);
+        return rows;
+      } catch (SQLGrammarException | UnsupportedOperationException e) {
+        if (abortsOnError) {
+          statement.execute("ROLLBACK TO leasehold_probe; RELEASE leasehold_probe");
+        }
+        throw new UnsupportedOperationException(e.getMessage(), e);
+      }
+    }
   }
 
   private static String selectFrom(EntityPersister persister, String first, List<Column> wanted) {

@@ -4,7 +4,9 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.zaxxer.hikari.HikariDataSource;
+import jakarta.persistence.AttributeConverter;
 import jakarta.persistence.CascadeType;
+import jakarta.persistence.Convert;
 import jakarta.persistence.Embeddable;
 import jakarta.persistence.Embedded;
 import jakarta.persistence.EmbeddedId;
@@ -31,9 +33,12 @@ import jakarta.persistence.Version;
 import java.io.Serializable;
 import java.sql.SQLException;
 import java.util.ArrayList;
+import java.util.Collections;
 import java.util.LinkedHashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.Objects;
+import java.util.function.Consumer;
 import java.util.function.Supplier;
 import java.util.stream.Stream;
 import javax.sql.DataSource;
@@ -43,12 +48,20 @@ import leasehold.support.Database;
 import leasehold.support.Warnings;
 import org.assertj.core.api.ThrowableAssert.ThrowingCallable;
 import org.hibernate.Hibernate;
+import org.hibernate.Interceptor;
 import org.hibernate.JDBCException;
 import org.hibernate.Session;
+import org.hibernate.SessionBuilder;
+import org.hibernate.SessionFactory;
 import org.hibernate.annotations.NotFound;
 import org.hibernate.annotations.NotFoundAction;
 import org.hibernate.annotations.SQLRestriction;
+import org.hibernate.engine.spi.SessionFactoryImplementor;
+import org.hibernate.event.internal.DefaultPreLoadEventListener;
+import org.hibernate.event.service.spi.EventListenerRegistry;
+import org.hibernate.event.spi.EventType;
 import org.hibernate.resource.jdbc.spi.StatementInspector;
+import org.hibernate.type.Type;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.AfterEach;
 import org.junit.jupiter.api.BeforeAll;
@@ -106,6 +119,7 @@ class RefreshTest {
         "CREATE TABLE crate (id int PRIMARY KEY, version int, label text)",
         "CREATE TABLE slot (x int, y int, used int)",
         "CREATE TABLE bin (x int, y int)",
+        "CREATE TABLE secret AS SELECT 1 id, 'cba' word, NULL::int size",
         "CREATE TABLE tag (id int, uses int, shelf_id int, bin_x int, bin_y int)");
     context.registerBean(Database.class, () -> database);
     context.register(Application.class);
@@ -144,6 +158,12 @@ class RefreshTest {
     }
     warnings.close();
     assertThat(warnings.count("not checked")).isZero();
+  }
+
+  private void takeWarning(String text) {
+    assertThat(warnings.count(text)).isOne();
+    warnings.close();
+    warnings = new Warnings();
   }
 
   private Map<String, Supplier<Object>> reads() {
@@ -368,10 +388,78 @@ class RefreshTest {
           assertQueries(1, () -> assertThat(List.of(part(1), part(1))).containsOnly(part));
           refusal = null;
         });
-    assertThat(warnings.count("not checked")).isOne();
-    warnings.close();
-    warnings = new Warnings();
+    takeWarning("not checked");
     locked(() -> assertThat(part(1).quantity).isEqualTo(9));
+  }
+
+  @Test
+  void anEntityWithoutATableStaysAsItIsAndTheTransactionCommits() {
+    String sql = "SELECT 1 id, sum(quantity) total FROM part";
+    Supplier<Object> report = () -> entities.createNativeQuery(sql, Report.class).getSingleResult();
+    Object earlier = report.get();
+    lock("a", () -> assertThat(report.get()).isSameAs(earlier));
+    locked(
+        () -> {
+          entities.createNativeQuery("UPDATE part SET quantity = 3").executeUpdate();
+          assertThat(report.get()).isSameAs(earlier);
+        });
+    assertThat(quantity()).isEqualTo(3);
+    takeWarning("not checked");
+  }
+
+  @Test
+  void valuesThatAHookHasDecodedStayDecoded() {
+    Consumer<Object[]> decode =
+        state -> state[1] = new StringBuilder((String) state[1]).reverse().toString();
+    Runnable check =
+        () -> {
+          assertThat(entities.find(Secret.class, 1).word).isEqualTo("abc");
+          locked(() -> assertThat(entities.find(Secret.class, 1).word).isEqualTo("abc"));
+        };
+    var hibernate = factory.unwrap(SessionFactoryImplementor.class);
+    var registry = hibernate.getServiceRegistry().requireService(EventListenerRegistry.class);
+    registry.appendListeners(EventType.PRE_LOAD, event -> decode.accept(event.getState()));
+    try {
+      check.run();
+    } finally {
+      registry.setListeners(EventType.PRE_LOAD, new DefaultPreLoadEventListener());
+    }
+    takeWarning("not checked");
+
+    closeView();
+    var interceptor =
+        new Interceptor() {
+          @Override
+          public boolean onLoad(
+              Object entity, Object id, Object[] state, String[] names, Type[] types) {
+            decode.accept(state);
+            return true;
+          }
+        };
+    SessionBuilder builder = factory.unwrap(SessionFactory.class).withOptions();
+    TransactionSynchronizationManager.bindResource(
+        factory, new EntityManagerHolder(builder.interceptor(interceptor).openSession()));
+    check.run();
+  }
+
+  @Test
+  void aConverterNeedNotAcceptNull() {
+    rival("UPDATE secret SET size = NULL");
+    Secret secret = entities.find(Secret.class, 1);
+    rival("UPDATE secret SET size = 1");
+    lock("a", () -> assertThat(entities.find(Secret.class, 1).size).isEqualTo("1"));
+    secret.size = null;
+    locked(() -> secret.size = "2");
+    assertThat(rival().queryForObject("SELECT size FROM secret", Integer.class)).isEqualTo(2);
+  }
+
+  @Test
+  void anArgumentMayWrapADetachedLazyCollection() {
+    Crate crate = entities.find(Crate.class, 1);
+    entities.detach(crate);
+    part(1);
+    store.sellOneOf(Collections.unmodifiableList(crate.parts), 1);
+    assertThat(quantity()).isEqualTo(9);
   }
 
   @Test
@@ -628,6 +716,33 @@ class RefreshTest {
     Shelf shelf;
   }
 
+  @Entity(name = "report")
+  static class Report {
+    @Id int id;
+    long total;
+  }
+
+  @Entity(name = "secret")
+  static class Secret {
+    @Id int id;
+    String word;
+
+    @Convert(converter = Digits.class)
+    String size;
+  }
+
+  static class Digits implements AttributeConverter<String, Integer> {
+    @Override
+    public Integer convertToDatabaseColumn(String text) {
+      return Integer.valueOf(text);
+    }
+
+    @Override
+    public String convertToEntityAttribute(Integer number) {
+      return Objects.toString(number, null);
+    }
+  }
+
   interface Parts extends JpaRepository<Part, Integer> {
     List<Part> findByShelfId(int shelf);
 
@@ -673,6 +788,11 @@ class RefreshTest {
       subtract(id);
     }
 
+    @Locked(name = "store")
+    public void sellOneOf(List<Part> offer, int id) {
+      subtract(id);
+    }
+
     private void subtract(int id) {
       entities.find(Part.class, id).quantity--;
     }
@@ -714,7 +834,9 @@ class RefreshTest {
                       Crate.class,
                       Slot.class,
                       Bin.class,
-                      Tag.class)
+                      Tag.class,
+                      Report.class,
+                      Secret.class)
                   .map(Class::getName)
                   .toArray(String[]::new)));
       return factory;
