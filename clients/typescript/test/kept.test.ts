@@ -261,6 +261,27 @@ test("kept locks", async (t) => {
       assert.equal(await endsOf(name), "failed", name);
   });
 
+  // pg deprecates a query that is sent while another is still queued.
+  await t.test("nested jobs share the question before a doubtful statement", async () => {
+    const db = await pool.connect();
+    const query = t.mock.method(db, "query");
+    const run = (name: string, work: () => unknown) => observer.runOnce(name, { key: "1" }, work);
+    const sent = () => query.mock.callCount();
+    await observer
+      .withLock("nesting", LONG, (lease) =>
+        fence.pg(lease, db, (tx) =>
+          run("outer job", () =>
+            run("inner job", async () => {
+              const before = sent();
+              await tx.query("SELECT reads()");
+              assert.equal(sent() - before, 2);
+            }),
+          ),
+        ),
+      )
+      .finally(() => db.release(true));
+  });
+
   await t.test("a rollback to a savepoint after a job's last write does not fail it", async () => {
     await transaction(async (tx) => {
       await observer.runOnce("before", { key: "1" }, () =>

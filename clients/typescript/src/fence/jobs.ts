@@ -49,12 +49,13 @@ export class Jobs {
       this.#noteSavepoint(verb, savepoint);
       return;
     }
+    let count: Promise<unknown> | undefined;
     for (const work of this.#running.values()) {
       if (verb === "write" || work.wroteAt > 0 || canTell.get(this.connection) !== true) {
         work.wroteAt = this.#position;
       } else {
         work.doubtAt = this.#position;
-        work.before ??= this.ask(COUNT);
+        work.before ??= count ??= this.ask(COUNT);
       }
     }
   }
