@@ -14,7 +14,7 @@ use crate::broken::Break;
 use crate::probe::Probe;
 use crate::seen::Seen;
 use crate::servers::{self, Servers};
-use crate::stack::{Stack, Weather};
+use crate::stack::{Stack, Weather, with_option};
 use crate::verdict::{Failure, Verdict};
 use crate::wait::Waits;
 
@@ -137,7 +137,11 @@ impl Setup {
         // The servers of a quorum have their own clocks, and the quorum's timeouts must still fire if the test stops the
         // clock of `env`.
         let own = if self.info.majority && self.info.reach == Reach::Network { &self.env } else { env };
-        let url = self.next_url();
+        let mut url = self.next_url();
+        // After a step of the servers' clocks, Redis's replicas look silent. Only a fixed number of them is awaited without a timer.
+        if matches!(self.stack.scheme(), "redis+sentinel" | "redis+cluster") {
+            url = with_option(&url, "wait_replicas=1");
+        }
         let engine = self.ask(async || open(&url, self.table.as_ref(), own).await).await?;
         Ok(self.dress(engine, env, Weather::NoLateCopies))
     }

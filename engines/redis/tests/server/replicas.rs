@@ -38,6 +38,13 @@ impl Follower {
         until("it has the probe", async || server.get("probe").is_some()).await;
         master.ask("DEL probe");
         until("the replica follows", async || server.get("probe").is_none()).await;
+        // Until the master shows an acknowledgement, the replica counts as loading, and may be dropped at once.
+        let shown = format!("port={},state=online,offset=", server.addr().port());
+        until("the master shows its offset", async || {
+            let facts = master.ask("INFO replication");
+            facts.text().split_once(&shown).is_some_and(|(_, offset)| !offset.starts_with('0'))
+        })
+        .await;
         Self { server, link }
     }
 
@@ -115,8 +122,10 @@ async fn only_what_a_failover_could_lose_waits(kind: &Builder) {
         jobs.swap(&name, None, Some("ran")),
         others,
     );
-    for error in [grant.unwrap_err(), renewal.unwrap_err(), record.unwrap_err()] {
-        follower.is_named_by(&error);
+    for error in [grant.err(), renewal.err(), record.err()] {
+        follower.is_named_by(
+            &error.unwrap_or_else(|| panic!("it did not wait: {}", master.ask("INFO replication"))),
+        );
     }
 }
 
