@@ -132,17 +132,23 @@ impl Setup {
         Ok(Arc::clone(only.insert(engine)))
     }
 
-    /// An engine on this test's data with another clock.
+    /// Opens an engine for a test that stops the clock of `env` and those of the servers, and moves them in steps.
     pub(crate) async fn engine_on(&self, env: &Env) -> Verdict<Arc<dyn Engine>> {
+        // After a step, Redis's replicas look silent, and the default wait for them needs a timer. A cluster takes no fixed number.
+        let url = match self.stack.scheme() {
+            "redis+sentinel" => with_option(&self.next_url(), "wait_replicas=1"),
+            "redis+cluster" => with_option(&self.next_url(), "wait_replicas=0"),
+            _ => self.next_url(),
+        };
+        self.engine_at(&url, env).await
+    }
+
+    /// Opens an engine on another clock.
+    async fn engine_at(&self, url: &str, env: &Env) -> Verdict<Arc<dyn Engine>> {
         // The servers of a quorum have their own clocks, and the quorum's timeouts must still fire if the test stops the
         // clock of `env`.
         let own = if self.info.majority && self.info.reach == Reach::Network { &self.env } else { env };
-        let mut url = self.next_url();
-        // After a step of the servers' clocks, Redis's replicas look silent. Only a fixed number of them is awaited without a timer.
-        if matches!(self.stack.scheme(), "redis+sentinel" | "redis+cluster") {
-            url = with_option(&url, "wait_replicas=1");
-        }
-        let engine = self.ask(async || open(&url, self.table.as_ref(), own).await).await?;
+        let engine = self.ask(async || open(url, self.table.as_ref(), own).await).await?;
         Ok(self.dress(engine, env, Weather::NoLateCopies))
     }
 
@@ -198,7 +204,7 @@ impl Setup {
 
     /// Creates a probe whose engine uses another clock.
     pub(crate) async fn probe_on(&self, env: &Env) -> Verdict<Probe> {
-        Ok(self.probe_of(self.engine_on(env).await?, env.clone()))
+        Ok(self.probe_of(self.engine_at(&self.next_url(), env).await?, env.clone()))
     }
 
     /// Creates a probe for this engine.
