@@ -72,7 +72,11 @@ impl Inner {
         if manner != Manner::Release {
             let (operation, slots, origin) = ("release", &[lock_key.slot], ran.origin.as_ref());
             let written = Written { operation, what: "lock's end", slots, origin, patience: Patience::Long };
-            self.replicate(&session, written).await?;
+            let replicated = self.replicate(&session, written).await;
+            // `wait_replicas` demands its number only of grants, renewals and records.
+            if self.connection.shared.config.wait_replicas.is_none() {
+                replicated?;
+            }
         }
         Ok(Left::missing_if(is_missing && session.possible_resends() == resends))
     }

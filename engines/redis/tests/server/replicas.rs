@@ -155,6 +155,21 @@ async fn a_revocation_and_an_eviction_outlast_a_late_replica() {
 }
 
 #[tokio::test]
+async fn with_wait_replicas_an_end_succeeds_although_too_few_answer() {
+    let master = Server::start().unwrap();
+    let plain = engine(&master).await;
+    let counting = open(&format!("{}?wait_replicas=1&timeout=4s", master.url())).await;
+    for (id, manner) in [(1, Manner::Evict), (2, Manner::Revoke)] {
+        let name = &format!("r{id}");
+        token(&plain.join_one(claim(name, id)).await);
+        let before = waits(&master);
+        counting.try_leave(&key(name, id), manner).await.unwrap();
+        assert!(waits(&master) > before, "it did not wait");
+    }
+    assert_eq!(master.get("lock:r1"), None);
+}
+
+#[tokio::test]
 async fn grants_renewals_and_records_wait_but_releases_and_refusals_do_not() {
     only_what_a_failover_could_lose_waits(&Server::builder()).await;
 }
